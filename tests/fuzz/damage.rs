@@ -91,7 +91,7 @@ fn work(store: &Store, round: u64) -> Seen {
             0 => store.incr(key, 3, ttl_ms, role).err(),
             1 => store.set(key, &long, ttl_ms, role).err(),
             2 => store.execute(key, &Op::Append { value: long.into(), kind: None }, role).into_int().err(),
-            _ => store.cas_as(None, key, None, Some(&long), ttl_ms, role).err(),
+            _ => store.execute(key, &Op::SetNx { value: long.into(), ttl_ms, kind: None }, role).into_bool().err(),
         };
         let refusals = [
             written,

@@ -4,7 +4,7 @@ use kv_store::error::Refusal;
 use kv_store::kind::Kind;
 use kv_store::record::{KEY_LEN_MAX, Key, NAMESPACE_LEN_MAX, State};
 use kv_store::segment::table::{SLOTS, Table};
-use kv_store::store::{Store, Ttl, Walk, text_of};
+use kv_store::store::{Op, Store, Ttl, Walk, text_of};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -136,10 +136,11 @@ fn import_one(store: &Store, record: &Record, mode: Mode) -> Result<Imported, Re
     };
     let (key, ttl_ms) = (record.key(), record.ttl_ms);
     let role = owner_role(store, key)?;
+    let add = || Op::SetNx { value: value.to_vec().into(), ttl_ms, kind };
     Ok(match mode {
         _ if ttl_ms == Some(0) => Imported::Expired,
         Mode::Replace => store.set_as(kind, key, value, ttl_ms, role).map(|()| Imported::Written)?,
-        Mode::Add if store.cas_as(kind, key, None, Some(value), ttl_ms, role)? => Imported::Written,
+        Mode::Add if store.execute(key, &add(), role).into_bool()? => Imported::Written,
         Mode::Check if store.ttl(key)? == Ttl::NoKey => Imported::Missing,
         Mode::Add | Mode::Check => Imported::Exists,
     })

@@ -193,7 +193,7 @@ fn unread_values_without_a_ttl_leave_most_of_the_cache_to_others() {
 fn a_marker_is_the_first_unless_a_holder_has_ended_lately() {
     let host = Host::owner();
     let is_first = || {
-        assert_eq!(host.store.cas_as(None, key("job"), None, Some(b"mine"), Some(1_000), OWNER), Ok(true));
+        assert_eq!(host.store.cas(key("job"), None, Some(b"mine"), Some(1_000), OWNER), Ok(true));
         host.store.state(key("job")).unwrap().unwrap().is_first_marker()
     };
     assert!(is_first());
@@ -218,11 +218,10 @@ fn a_cache_that_setnx_fills_costs_no_lock_and_no_counter() {
         let host = Host::alone();
         let names = |numbers: std::ops::Range<u32>| numbers.map(|number| format!("item {number}"));
         names(0..100).for_each(|name| host.write(Kind::Marker, &name).unwrap());
-        host.store.cas_as(None, key("paid 1"), None, Some(page), ttl_ms, OWNER).unwrap();
+        host.store.cas(key("paid 1"), None, Some(page), ttl_ms, OWNER).unwrap();
         host.flood(Kind::Cache);
-        names(100..20_000).for_each(|name| {
-            assert_eq!(host.store.cas_as(None, key(&name), None, Some(page), ttl_ms, OWNER), Ok(true))
-        });
+        names(100..20_000)
+            .for_each(|name| assert_eq!(host.store.cas(key(&name), None, Some(page), ttl_ms, OWNER), Ok(true)));
         fill(&host, Kind::Counter, 65);
         assert!(names(0..100).all(|name| host.has(&name)) && host.has("paid 1"));
     }

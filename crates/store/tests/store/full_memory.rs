@@ -101,9 +101,7 @@ impl Host {
             Kind::Integer => store.set(key(name), b"7", HOUR, role),
             Kind::Counter => store.incr_as(Some(kind), key(name), 1, HOUR, role).map(drop),
             Kind::Lock | Kind::Keep => store.set_as(Some(kind), key(name), b"a job", HOUR, role),
-            Kind::Marker => {
-                store.cas_as(None, key(name), None, Some(b"a job"), HOUR, role).map(|is_taken| assert!(is_taken))
-            }
+            Kind::Marker => store.cas(key(name), None, Some(b"a job"), HOUR, role).map(|is_taken| assert!(is_taken)),
             Kind::Limit => self.hit(name, Policy::Fixed).map(|is_allowed| assert!(is_allowed)),
             Kind::NewSession => store.set(key(&session), &[b's'; 300], HOUR, role),
             Kind::Session => self.write(Kind::NewSession, name).and(store.expire(key(&session), HOUR, role).map(drop)),

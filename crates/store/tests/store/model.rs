@@ -108,7 +108,7 @@ fn step(store: &Store, model: &mut Model, now: &mut u64, step: &Step) -> Result<
             let other = if held.is_none() { Some(b"other".to_vec()) } else { None };
             let expected = if *right { held } else { other };
             let key = Key { namespace: namespace(*index), name: &name };
-            prop_assert_eq!(store.cas_as(None, key, expected.as_deref(), new.as_deref(), *ttl, owner), Ok(*right));
+            prop_assert_eq!(store.cas(key, expected.as_deref(), new.as_deref(), *ttl, owner), Ok(*right));
             match new {
                 Some(new) if *right => drop(model.insert(*index, (new.clone(), ttl.map(|ttl| *now + ttl)))),
                 None if *right => drop(model.remove(index)),
@@ -117,8 +117,7 @@ fn step(store: &Store, model: &mut Model, now: &mut u64, step: &Step) -> Result<
         }
         Step::SetNx(index, value, ttl) => {
             let name = name(*index);
-            let got =
-                store.cas_as(None, Key { namespace: namespace(*index), name: &name }, None, Some(value), *ttl, owner);
+            let got = store.cas(Key { namespace: namespace(*index), name: &name }, None, Some(value), *ttl, owner);
             prop_assert_eq!(got, Ok(!model.contains_key(index)));
             model.entry(*index).or_insert((value.clone(), ttl.map(|ttl| *now + ttl)));
         }

@@ -10,6 +10,16 @@ pub trait Shorthands {
 
     /// Appends bytes, and returns the new length.
     fn append(&self, key: Key<'_>, more: &[u8], role: WriteRole) -> Result<usize, Refusal>;
+
+    /// Replaces `expected` (`None`: absent) with `new` (`None`: deletes it). Returns whether it matched.
+    fn cas(
+        &self,
+        key: Key<'_>,
+        expected: Option<&[u8]>,
+        new: Option<&[u8]>,
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal>;
 }
 
 impl Shorthands for Store {
@@ -20,5 +30,17 @@ impl Shorthands for Store {
     fn append(&self, key: Key<'_>, more: &[u8], role: WriteRole) -> Result<usize, Refusal> {
         let append = Op::Append { value: more.to_vec().into(), kind: None };
         self.execute(key, &append, role).into_int().map(|len| len as usize)
+    }
+
+    fn cas(
+        &self,
+        key: Key<'_>,
+        expected: Option<&[u8]>,
+        new: Option<&[u8]>,
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        let [expected, new] = [expected, new].map(|value| value.map(|bytes| bytes.to_vec().into()));
+        self.execute(key, &Op::Cas { expected, new, ttl_ms, kind: None }, role).into_bool()
     }
 }

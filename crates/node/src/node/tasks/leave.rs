@@ -188,7 +188,7 @@ impl Leaver<'_> {
             time_left: self.deadline.saturating_duration_since(Instant::now()),
             is_client: node.me.client,
             has_snapshots: self.order.has_snapshots,
-            has_keys: node.store.has_keys(),
+            has_keys: node.store.stats().entries != 0,
             has_name: has_name(&node.config.join),
             has_quorum: view.quorum,
             is_voter: view.voters.counts(&node.me.node_id),

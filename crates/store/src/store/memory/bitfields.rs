@@ -150,7 +150,7 @@ impl Key<'_> {
 
 /// Word 7 of an entry. From the lowest bit: 40 bits of the expiry, 11 of the key's length with its namespace, 7 of the
 /// namespace's length, and the flags.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy)]
 pub(crate) struct Shape(pub u64);
 
 impl Shape {

@@ -31,7 +31,7 @@ const ROUNDS_PER_USE: u64 = 8;
 const COUNT_USES_MAX: u32 = 5;
 
 /// The entries that an eviction may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Reach {
     /// Only those that have expired.
     Expired,
@@ -221,10 +221,10 @@ impl Locked<'_> {
                 Eviction::DropCopy | Eviction::DeleteDiverged => 2,
             };
             // A key that was made without an owner has no stamp. Its incarnation has a time, unless it is a session.
-            let stamp = Some(entry.stamp()).filter(|stamp| *stamp != Stamp::NONE);
+            let stamp = if entry.stamp() == Stamp::NONE { entry.incarnation().stamp } else { entry.stamp() };
             let goes_last = kind == Kind::Tombstone && self.is_irreplaceable(reference, &mut key);
             let uses = if goes_last { Meta::USES_MAX } else { self.uses_of(reference) };
-            let rank = (uses, harm, stamp.unwrap_or(entry.incarnation().stamp));
+            let rank = (uses, harm, stamp);
             let candidate = Candidate { rank, bucket, reference, meta };
             let is_unused = rank.0 == 0 && harm == 0;
             let is_best = sample.best.is_none_or(|best| rank < best.rank);

@@ -25,7 +25,6 @@ pub(super) const ROOM_FLAGS: u64 = Shape::PACKED | Shape::FIRST_SHARE;
 const FORGOTTEN: i64 = 1;
 
 /// The content of a room.
-#[derive(Clone, Copy)]
 pub(crate) struct Inline {
     pub flags: u64,
     pub words: [u64; 2],

@@ -278,18 +278,15 @@ impl Absence {
 
     /// The end markers of the incarnation `next`, which replaces `old`. It ends those of its own origin by itself.
     pub(crate) fn end_markers(&self, old: &Item, next: Incarnation, now: Stamp) -> Shares {
-        let stays = |end: &EndMarker| !(is_old(end, now) && self.is_below_horizon(end)) || self.is_awaiting(end);
+        // The horizon is that of another host or of a snapshot. The owner's own can be lost in a stop.
+        let stays =
+            |end: &EndMarker| !is_old(end, now) || self.horizon.ms_since(end.at) < DOUBT_MS || self.is_awaiting(end);
         let is_needed = |end: &EndMarker| {
             end.incarnation.origin != next.origin || end.waits_for_absent && next.follows(end.incarnation)
         };
         let mut shares = Shares::default();
         self.all_ends(old, now).filter(is_needed).filter(stays).for_each(|end| shares.add_end(end));
         shares
-    }
-
-    /// Whether the horizon of another host or of a snapshot has passed this end. The owner's own can be lost in a stop.
-    fn is_below_horizon(&self, end: &EndMarker) -> bool {
-        self.horizon.ms_since(end.at) >= DOUBT_MS
     }
 
     fn is_awaiting(&self, end: &EndMarker) -> bool {

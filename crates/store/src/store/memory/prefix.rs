@@ -192,7 +192,7 @@ pub(crate) fn flooding(sample: &[Sampled]) -> Option<(Prefix, Key<'_>)> {
 
 /// The prefix with the most bytes, whether it grows or not. `None`: the sample is empty.
 pub(crate) fn largest(sample: &[Sampled]) -> Option<Prefix> {
-    narrow(sample.iter().map(|sampled| (sampled, 0)).collect()).map(|(prefix, _)| prefix)
+    Some(narrow(sample.iter().map(|sampled| (sampled, 0)).collect())?.0)
 }
 
 /// Follows the names word by word into the [`flooding_part`].

@@ -111,12 +111,13 @@ impl StoreCore {
         // Smaller kinds may have used their headroom, and that must stop neither a change nor a drain.
         let is_new_key = capacity <= self.area.capacity();
         let claim = |kind: Kind| {
-            let borrowed = if kind.borrows_reserve() { self.reserve_of(kind) } else { 0 };
-            if kind.is_evictable() {
-                return self.reserve_of(kind) - borrowed;
-            }
-            let held = if kind == writer { wanted } else { self.lasting_bytes(kind) };
+            let held = match kind {
+                _ if kind.is_evictable() => 0,
+                _ if kind == writer => wanted,
+                _ => self.lasting_bytes(kind),
+            };
             let held = if is_new_key && held < wanted { with_headroom(held) } else { held };
+            let borrowed = if kind.borrows_reserve() { self.reserve_of(kind) } else { 0 };
             held.max(self.reserve_of(kind)) - borrowed
         };
         wanted <= self.reserve_of(writer) || Kind::ALL.map(claim).iter().sum::<u64>() <= capacity

@@ -21,7 +21,7 @@ const BYTES_PER_VICTIM: usize = 32;
 const WORTH_A_TOMBSTONE: usize = 128;
 
 /// What a write may do for memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Room {
     /// A script's write. It evicts, and must leave the reserves of the other kinds.
     Own,
@@ -137,16 +137,14 @@ impl StoreCore {
         has_freed
     }
 
-    /// In a cluster: evicts own keys to win back the slack that a write of `bytes` has used. The caller holds no lock.
-    pub(crate) fn restore_slack(&self, bytes: usize) {
+    /// In a cluster: evicts own keys to win back the slack that a write of `bytes` has used, and counts the write. The
+    /// caller holds no lock.
+    pub(crate) fn after_write(&self, bytes: usize) {
         // The next kind does not give way instead: other owners evict their keys, or the node sends the tombstones.
         let next = |exhausted: &[Kind]| self.giving_way(None, exhausted).filter(|_| exhausted.is_empty());
         self.evict(self.slack_used().min(2 * bytes), Reach::Own, next);
-    }
-
-    /// In a cluster: counts a write of `bytes`, and has the node send the changes once they take this owner's share of
-    /// the free memory. Otherwise all owners would fill the same room, and then each would evict for the whole surplus.
-    pub(crate) fn note_unsent(&self, bytes: usize) {
+        // The node sends the changes once they take this owner's share of the free memory. Otherwise all owners would
+        // fill the same room, and then each would evict for the whole surplus.
         let unsent = &self.area.global().unsent_bytes;
         let room = self.area.free_bytes().max(self.slack());
         let share = room / self.owners() as u64;
@@ -184,8 +182,10 @@ impl Store {
             let gives_way = kind == Kind::Marker || kind.is_evictable() && !kind.is_tombstone();
             let mut owed = if gives_way { bytes } else { 0 };
             for _ in 0..VICTIMS_MAX {
-                let freed = if owed == 0 { None } else { self.inner.evict_one(kind, Reach::Own) };
-                let Some(freed) = freed else { return 0 };
+                if owed == 0 {
+                    break;
+                }
+                let Some(freed) = self.inner.evict_one(kind, Reach::Own) else { return 0 };
                 owed = owed.saturating_sub(ENTRY_MIN.saturating_add(freed as u32));
             }
             owed

@@ -18,15 +18,14 @@ use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole}
 const NEEDED_FOR_MS: u64 = 1_500;
 
 impl Locked<'_> {
-    /// Frees what has expired in a group. Returns the numbers of its entries, and of those that were freed.
-    fn sweep(&mut self, group: usize) -> (usize, usize) {
+    /// Frees what has expired in a group. Returns the number of its entries.
+    fn sweep(&mut self, group: usize, swept: &mut Swept) -> usize {
         let now_ms = self.now_ms();
         let grace_ms = self.area.table().tombstone_grace_ms.load(Ordering::Relaxed);
         // The expiry of a tombstone assumes the longest grace period.
         let early_ms = if grace_ms == 0 { 0 } else { TOMBSTONE_GRACE_MS.saturating_sub(grace_ms) };
         let frozen_until_ms = self.inner.tombstones_frozen_until_ms();
         let entries = self.group(group);
-        let mut freed = 0;
         for &Found { reference, bucket } in &entries {
             let entry = self.entry(reference);
             let meta = entry.meta();
@@ -45,7 +44,7 @@ impl Locked<'_> {
                     self.area.annex().swept_delete.raise(self.inner.stored_at(shape.expires_at()));
                 }
                 self.expire_entry(reference);
-                freed += 1;
+                swept.freed += 1;
             } else {
                 self.inner.hint(bucket, meta);
             }
@@ -55,7 +54,7 @@ impl Locked<'_> {
             self.area.buckets(Buckets::Used).take(group);
         }
         self.free_deferred();
-        (entries.len(), freed)
+        entries.len()
     }
 
     /// Whether this expired entry is a counter that stays for now. Its end markers keep late shares from recreating the
@@ -63,8 +62,7 @@ impl Locked<'_> {
     fn may_be_needed(&self, reference: u32, now_ms: u64) -> bool {
         let entry = self.entry(reference);
         let meta = entry.meta();
-        let shape = entry.shape();
-        let has_lived_within = |ms: u64| !shape.expired(|| now_ms.saturating_sub(ms));
+        let has_lived_within = |ms: u64| !entry.shape().expired(|| now_ms.saturating_sub(ms));
         let is_owners = meta.has_own() && !meta.is_pending() && meta.kind() != Kind::Limit;
         let has_end_markers = || entry.chain() != 0 && !self.load(reference).shares.ends.is_empty();
         let has_begun_before_a_loss = || entry.incarnation().stamp < self.area.annex().missed_at.get();
@@ -75,7 +73,7 @@ impl Locked<'_> {
         };
         self.inner.options.clustered
             && meta.is_counter()
-            && !shape.is_diverged()
+            && !entry.shape().is_diverged()
             && (is_owners && may_be_extended() || has_lived_within(NEEDED_FOR_MS) && has_end_markers())
     }
 
@@ -197,8 +195,7 @@ impl Store {
             };
             cursor.store(group as u64 + 1, Ordering::Relaxed);
             swept.progress = (1_000 * (group + 1) / (area.bucket_count() / GROUP)) as u32;
-            let (entries, freed) = stuck.lock(&self.inner, group).map_or((0, 0), |mut locked| locked.sweep(group));
-            (seen, swept.freed) = (seen + entries.max(1), swept.freed + freed);
+            seen += stuck.lock(&self.inner, group).map_or(0, |mut locked| locked.sweep(group, &mut swept)).max(1);
         }
         swept
     }

@@ -81,11 +81,6 @@ impl StoreCore {
 }
 
 impl Store {
-    /// Whether [`Stats::entries`] is above 0.
-    pub fn has_keys(&self) -> bool {
-        self.stats().entries != 0
-    }
-
     /// How full the store is.
     pub fn stats(&self) -> Stats {
         let area = &self.inner.area;

@@ -410,8 +410,7 @@ impl Store {
                         self.inner.trim_markers(allocated.max(ENTRY_HEAD));
                     }
                     if allocated != 0 && room == Room::Own && self.inner.options.clustered {
-                        self.inner.restore_slack(allocated);
-                        self.inner.note_unsent(allocated);
+                        self.inner.after_write(allocated);
                     }
                     return result;
                 };

@@ -82,7 +82,8 @@ impl Store {
         })
     }
 
-    /// Like [`Self::cas_as`], for an undo that cannot [restore](Self::restore) an incarnation.
+    /// For an undo that cannot [restore](Self::restore) an incarnation: replaces `held` with `before`. `None` stands for
+    /// an absent key. Returns whether it matched. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
     pub fn swap_back(
         &self,
         kind: Option<Kind>,
@@ -95,19 +96,5 @@ impl Store {
             locked.is_undo = true;
             locked.cas(held, before, ttl_ms)
         })
-    }
-
-    /// If a read would give exactly `expected` (`None`: absent), replaces the value with `new` (`None`: deletes it), which
-    /// gets `kind`. Returns whether it matched. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
-    pub fn cas_as(
-        &self,
-        kind: Option<Kind>,
-        key: Key<'_>,
-        expected: Option<&[u8]>,
-        new: Option<&[u8]>,
-        ttl_ms: Option<u64>,
-        role: WriteRole,
-    ) -> Result<bool, Refusal> {
-        self.change(key, role, kind, |locked| locked.cas(expected, new, ttl_ms))
     }
 }

@@ -11,7 +11,6 @@ use crate::store::memory::layout::KEY;
 use crate::store::memory::shard::Locked;
 
 /// A live entry, as a walk sees it.
-#[derive(Clone, Copy, Debug)]
 pub struct Walked<'a> {
     /// Its key.
     pub key: Key<'a>,
