@@ -172,7 +172,7 @@ impl Store {
         mut attempt: impl FnMut(&mut LockedKey<'_, '_>) -> Result<R, Fail>,
     ) -> Result<R, Refusal> {
         let hash = self.hash(key);
-        self.attempt_for(hash, room, |shard| attempt(&mut LockedKey::new(shard, key, hash))).map_err(Fail::into_refusal)
+        self.attempt_for(hash, room, |shard| attempt(&mut LockedKey::new(shard, key, hash)))
     }
 
     /// Like [`Self::run_on`], for a change that a script makes. What it writes gets `kind`.

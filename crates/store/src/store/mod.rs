@@ -226,12 +226,6 @@ pub(crate) enum Fail {
     Handled,
 }
 
-impl Fail {
-    fn into_refusal(self) -> Refusal {
-        if let Self::Refused(refusal) = self { refusal } else { Refusal::MemoryFull }
-    }
-}
-
 pub(crate) struct StoreCore {
     area: Area,
     clock: Clock,
@@ -255,10 +249,7 @@ impl Store {
     /// Opens the store of `segment`, initialising it on first use. Panics only if the kernel refuses locks; see
     /// [`Store::try_open`].
     pub fn open(segment: Arc<Segment>, clock: Clock, options: StoreOptions) -> Self {
-        match Self::try_open(segment, clock, options) {
-            Ok(store) => store,
-            Err(error) => panic!("{error}"),
-        }
+        Self::try_open(segment, clock, options).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Opens the store of `segment`. Errors: the kernel refuses locks, or another process is paused during the set-up.

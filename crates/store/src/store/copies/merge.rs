@@ -186,7 +186,7 @@ impl Store {
             Err(_) if copy.state.is_tombstone() => apply(Room::Free, true),
             applied => applied,
         }
-        .unwrap_or_else(|fail| if fail == Fail::Refused(Refusal::Busy) { Applied::Busy } else { Applied::Full })
+        .unwrap_or_else(|refusal| if refusal == Refusal::Busy { Applied::Busy } else { Applied::Full })
     }
 
     /// Hinted handoff: as the owner in `term`, merges the shares of another host's state.

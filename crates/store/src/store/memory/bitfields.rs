@@ -181,11 +181,6 @@ impl Shape {
         self.0 & (Self::DIVERGED - 1 - Self::EXPIRES_AT_MAX) == key.0
     }
 
-    /// The part that never changes: the lengths, and where key and share lie.
-    pub fn fixed(self) -> Self {
-        Self(self.0 & !(Self::EXPIRES_AT_MAX | Self::DIVERGED | Self::SHORTENED | Self::FIRST_SHARE | Self::PACKED))
-    }
-
     pub fn has(self, flag: u64) -> bool {
         self.0 & flag != 0
     }

@@ -28,7 +28,7 @@ pub(crate) enum Buckets {
     Pending,
     Placeholders,
     /// See [`Buckets::of`].
-    Kind(u8),
+    Kind(Kind),
 }
 
 impl Buckets {
@@ -37,9 +37,9 @@ impl Buckets {
         match kind {
             // A search for these begins only when they fill much of the memory, so they need no set.
             Kind::Counter | Kind::Keep | Kind::Lock => Self::Used,
-            Kind::LooseMarker => Self::Kind(Kind::Lock as u8),
-            Kind::Marker => Self::Kind(Kind::Counter as u8),
-            _ => Self::Kind(kind as u8),
+            Kind::LooseMarker => Self::Kind(Kind::Lock),
+            Kind::Marker => Self::Kind(Kind::Counter),
+            _ => Self::Kind(kind),
         }
     }
 }
@@ -123,7 +123,7 @@ impl Area {
     #[inline]
     pub fn buckets(&self, buckets: Buckets) -> &BucketSet {
         let index = match buckets {
-            Buckets::Kind(index) => index.into(),
+            Buckets::Kind(kind) => kind as usize,
             Buckets::Used => 9,
             Buckets::Dirty => 10,
             Buckets::Pending => 11,

@@ -24,7 +24,7 @@ const IN_PLACE_MAX: usize = 8;
 /// The memory of an entry that is about to be saved.
 struct Parts {
     reference: u32,
-    /// Without the expiry, and without the flags that follow from the item.
+    /// The save replaces its expiry, and the flags that follow from the item.
     shape: Shape,
     chain: u32,
     /// The number of records at the start of the chain.
@@ -223,7 +223,7 @@ impl Locked<'_> {
         if let Some(request) = request {
             self.put_request(request).inspect_err(|_| self.abort())?;
         }
-        let shape = Shape(shape.0 | item.expires_at.min(Shape::EXPIRES_AT_MAX))
+        let shape = Shape(shape.0 & !Shape::EXPIRES_AT_MAX | item.expires_at.min(Shape::EXPIRES_AT_MAX))
             .with(Shape::DIVERGED, item.diverged.is_some())
             .with(Shape::SHORTENED, self.shortens(old.map(EntryRef::shape), item));
         let next = old.map_or_else(|| area.first_of(bucket), EntryRef::next);
@@ -297,12 +297,16 @@ impl Locked<'_> {
     ) -> Result<Parts, Fail> {
         let old = at.map(|reference| self.entry(reference));
         if let (Content::Keep, Some(reference), Some(old)) = (content, at, old) {
-            let shape = Shape(old.shape().fixed().0 | old.shape().0 & ROOM_FLAGS);
             let (value, _) = old.halves();
-            return Ok(Parts { reference, shape, chain: old.chain(), records: shares_before(value), value });
+            return Ok(Parts {
+                reference,
+                shape: old.shape(),
+                chain: old.chain(),
+                records: shares_before(value),
+                value,
+            });
         }
-        let mut records =
-            if matches!(content, Content::Drop) { Rows::new() } else { item.rows(key, self.inner.origin()) };
+        let mut records = if content == Content::Drop { Rows::new() } else { item.rows(key, self.inner.origin()) };
         if records.len() > SHARES_MAX {
             return Err(Fail::Refused(Refusal::MemoryFull));
         }
@@ -311,7 +315,8 @@ impl Locked<'_> {
         let has_room = has_closed || item.is_counter() && self.inner.options.clustered;
         // A limit keeps its window there.
         let has_room = has_room || kind == Kind::Limit && key.is_limit();
-        let shape = old.map_or(Shape::of_key(key).with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
+        let shape =
+            old.map_or(Shape::of_key(key).with(Shape::SHARE_ROOM, has_room), |old| old.shape().with(ROOM_FLAGS, false));
         let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
         let size = entry_granules(shape) * GRANULE + bytes.len();
         let same = at.filter(|at| self.entry(*at).meta().kind() == kind);
@@ -345,7 +350,7 @@ impl Locked<'_> {
         let uses_room = shape.has(Shape::SHARE_ROOM) && !item.is_byte_value();
         let inline = if uses_room { Inline::take(&mut records, key, item) } else { None };
         let chain = match old.map(EntryRef::chain) {
-            Some(chain) if matches!(content, Content::Shares) && self.put_records(chain, &records) => chain,
+            Some(chain) if content == Content::Shares && self.put_records(chain, &records) => chain,
             _ => self.build(Part::Content, &encode(&records), bytes).map_err(need)?,
         };
         let mut parts = Parts { reference, shape, chain, records: records.len(), value: 0 };
@@ -431,7 +436,7 @@ impl Locked<'_> {
     /// The flags of the meta, and the value if the entry has an open share. That is a counter's total, so that increments
     /// need no lock, unless the share could then overflow unnoticed.
     fn flags_and_value(&self, item: &Item, content: Content<'_>) -> (u64, Option<i64>) {
-        let own = item.shares.open_share().map(|it| it.amount).filter(|_| !matches!(content, Content::Drop));
+        let own = item.shares.open_share().map(|it| it.amount).filter(|_| content != Content::Drop);
         let (form, value) = match item.form {
             Form::Tombstone => (0, own),
             Form::Bytes(_) => (Meta::LIVE, None),

@@ -127,9 +127,9 @@ impl Locked<'_> {
             return None;
         };
         let size = area.free_size(block);
-        area.expect(size >= least && area.heap_of(block, size) == index && area.is_edge(block), "a free block");
+        area.expect(size >= least && area.is_edge(block), "a free block");
         let taken = size.min(most);
-        self.unlist(heap, block, size);
+        self.unlist(index, block, size);
         if size > taken {
             self.list(heap, block + taken as u32, size - taken);
         }
@@ -150,14 +150,12 @@ impl Locked<'_> {
         if block > start && area.is_edge(block - 1) {
             let before = area.free_size(block - 1);
             first = block.wrapping_sub(before as u32);
-            area.expect(area.heap_of(first, before) == index, "a free block");
-            self.unlist(heap, first, before);
+            self.unlist(index, first, before);
             size += before;
         }
         if ((after - start) as usize) < area.heap_granules && area.is_edge(after) {
             let next = area.free_size(after);
-            area.expect(area.heap_of(after, next) == index, "a free block");
-            self.unlist(heap, after, next);
+            self.unlist(index, after, next);
             size += next;
         }
         self.list(heap, first, size);
@@ -202,7 +200,8 @@ impl Locked<'_> {
         self.put_edges(block, granules, true);
     }
 
-    fn unlist(&mut self, heap: &Heap, block: u32, granules: usize) {
+    fn unlist(&mut self, index: usize, block: u32, granules: usize) {
+        self.area.expect(self.area.heap_of(block, granules) == index, "a free block");
         let (next, previous) = split(self.get(self.area.word(block, 0)));
         self.put_previous(next, previous);
         if previous != 0 {
@@ -210,7 +209,7 @@ impl Locked<'_> {
             let (_, before) = split(self.get(links));
             self.put_shared(links, join(next, before));
         } else {
-            self.put_first(heap, class_of(granules), next);
+            self.put_first(&self.area.global().heaps[index], class_of(granules), next);
         }
         self.put_edges(block, granules, false);
     }

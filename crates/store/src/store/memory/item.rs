@@ -67,7 +67,7 @@ pub(crate) struct Item {
 }
 
 /// How a save treats the entry's chain.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Content<'a> {
     /// Keep the stored shares and bytes. Only the amount of the open share may have changed.
     Keep,

@@ -126,8 +126,9 @@ impl StoreCore {
             _guard: guard,
             changed: None,
         };
-        let unlinked = shard.unlinked.iter().fold(0, |any, chain| any | chain.load(Ordering::Relaxed));
-        if unlinked | shard.committed.load(Ordering::Acquire) | shard.pinned.load(Ordering::Relaxed) != 0 {
+        if load_all(&shard.unlinked) != [0; 3]
+            || shard.committed.load(Ordering::Acquire) | shard.pinned.load(Ordering::Relaxed) != 0
+        {
             locked.recover()?;
         }
         Ok(locked)
@@ -152,21 +153,16 @@ impl StoreCore {
 }
 
 fn apply(area: &Area, shard: &Shard, writes: usize, wanted: impl Fn(u64) -> bool) {
-    let mut i = 0;
-    while i < writes.min(JOURNAL_LEN) {
-        let [tagged, word] = load_all(&shard.journal[i]);
+    // The two halves of a pair have the same tags.
+    let mut journal = shard.journal.iter().take(writes).map(load_all).filter(|[tagged, _]| wanted(tagged & TAGS));
+    while let Some([tagged, word]) = journal.next() {
         let offset = (tagged & !TAGS) as usize;
-        let paired = tagged & PAIR != 0;
-        if wanted(tagged & TAGS) {
-            if paired {
-                area.expect(i + 1 < JOURNAL_LEN, "a journal");
-                let meta = shard.journal[i + 1][1].load(Ordering::Relaxed);
-                area.pair_at(offset).store(pair(word as i64, Meta(meta)), Ordering::Release);
-            } else {
-                area.word_at(offset).store(word, Ordering::Release);
-            }
+        if tagged & PAIR == 0 {
+            area.word_at(offset).store(word, Ordering::Release);
+        } else {
+            let Some([_, meta]) = journal.next() else { area.damaged("a journal") };
+            area.pair_at(offset).store(pair(word as i64, Meta(meta)), Ordering::Release);
         }
-        i += if paired { 2 } else { 1 };
     }
 }
 

@@ -135,7 +135,7 @@ impl Locked<'_> {
             item.mark_pending();
             let mut save = |content| self.save(key, hash, Some(reference), &item, content, None).map(drop);
             // Without memory for the time of the write, it ranks as the oldest one over its base.
-            return if matches!(content, Content::Drop) {
+            return if content == Content::Drop {
                 save(Content::Shares).or_else(|_| save(content))
             } else {
                 save(content)
@@ -229,8 +229,8 @@ impl Store {
     fn forget_expired(&self, key: Key<'_>) -> Result<(), Refusal> {
         let now_ms = self.now_ms();
         self.run_on(key, Room::Own, |LockedKey { shard, at, .. }| {
-            let found = at.filter(|at| !shard.needs_tombstone(*at));
-            found.filter(|at| shard.load(*at).has_expired(now_ms)).inspect(|at| shard.drop_entry(*at));
+            let found = at.filter(|at| !shard.needs_tombstone(*at) && shard.load(*at).has_expired(now_ms));
+            found.inspect(|at| shard.drop_entry(*at));
             Ok(())
         })
     }

@@ -58,14 +58,15 @@ impl Store {
             if hit.cost <= 0 || !self.table().is_complete() || !self.table().holds_lease(now_ms) {
                 return None;
             }
-            let item = locked.item().filter(|item| item.is_live(now_ms));
-            let left_ms = item.as_ref().map(|item| item.expires_at.saturating_sub(now_ms));
+            let (count, left_ms) = match locked.item().filter(|item| item.is_live(now_ms)) {
+                Some(item) if !item.is_counter() || item.is_pending() => return None,
+                Some(item) => (item.total(), Some(item.expires_at.saturating_sub(now_ms))),
+                None => (0, None),
+            };
             // A hit at the end of a window would count in the next.
-            let fits = (report_ms..=rule.window_ms).contains(&left_ms.unwrap_or(rule.window_ms));
-            if !fits || item.as_ref().is_some_and(|item| !item.is_counter() || item.is_pending()) {
+            if !(report_ms..=rule.window_ms).contains(&left_ms.unwrap_or(rule.window_ms)) {
                 return None;
             }
-            let count = item.map_or(0, |item| item.total());
             let Some(hosts) = allowances.grants[usize::from(owner)].get() else {
                 allowances.is_wanted.store(1, Relaxed);
                 return None;

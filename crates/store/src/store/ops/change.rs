@@ -392,7 +392,7 @@ impl Store {
         hash: u64,
         room: Room,
         mut attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
-    ) -> Result<R, Fail> {
+    ) -> Result<R, Refusal> {
         let mut tried = 0;
         let mut takes_scraps = room == Room::Free;
         let mut counts_as_limit = false;
@@ -412,7 +412,8 @@ impl Store {
                     if allocated != 0 && room == Room::Own && self.inner.options.clustered {
                         self.inner.after_write(allocated);
                     }
-                    return result;
+                    return result
+                        .map_err(|fail| if let Fail::Refused(refusal) = fail { refusal } else { Refusal::MemoryFull });
                 };
                 tried += 1;
                 // Scraps join to larger blocks when their neighbours are freed. So a write leaves a few, and evicts instead.
@@ -433,11 +434,10 @@ impl Store {
                     if room != Room::Free {
                         self.inner.count_refusal(need.kind);
                     }
-                    return Err(Refusal::MemoryFull.into());
+                    return Err(Refusal::MemoryFull);
                 }
             }
-        })
-        .map_err(Refusal::from)?
+        })?
     }
 
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one

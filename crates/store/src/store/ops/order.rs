@@ -320,9 +320,12 @@ impl Store {
 
     /// Whether this host has deleted or set `key` since `made_at`.
     pub fn was_ended_since(&self, key: Key<'_>, made_at: Stamp) -> bool {
-        self.head_of(key).is_some_and(|state| match state.diverged {
-            _ if state.is_tombstone() => state.diverged.map_or(state.stamp, |write| write.at) > made_at,
-            write => write.is_some_and(|write| write.sets) && state.incarnation.stamp > made_at,
+        self.head_of(key).is_some_and(|state| {
+            if state.is_tombstone() {
+                state.diverged.map_or(state.stamp, |write| write.at) > made_at
+            } else {
+                state.is_diverged_set() && state.incarnation.stamp > made_at
+            }
         })
     }
 

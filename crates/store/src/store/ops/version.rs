@@ -92,8 +92,8 @@ impl LockedKey<'_, '_> {
         let hash = self.hash as u32;
         let fingerprint = fingerprint as u32;
         let cells = &self.segment.annex().waits.versions[self.shard.index];
-        let rank = |at: &usize| (cells[*at].key.load(Relaxed) != hash, cells[*at].version.load(Relaxed));
-        let cell = &cells[(0..cells.len()).min_by_key(rank).unwrap_or(0)];
+        let cell =
+            cells.iter().min_by_key(|it| (it.key.load(Relaxed) != hash, it.version.load(Relaxed))).unwrap_or(&cells[0]);
         let given = if cell.key.load(Relaxed) == hash { cell.version.load(Relaxed) } else { 0 };
         let new = self.inner.hlc().to_bits() << 1 | own & ABSENT;
         let least = if least < new { least } else { 0 }.max(ABSENT + 1);
