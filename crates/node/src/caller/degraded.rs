@@ -44,13 +44,13 @@ pub fn estimate_uncounted(store: &Store, call: &Call) -> Reply {
 /// Begins the counter that `call` may create at its owner. If the store refuses, the amount does that when it is resolved.
 pub fn expect_counter(store: &Store, call: &Call) -> Expected {
     let key = call.key.as_key();
-    let creation = match &call.op {
+    let (ttl_ms, kind) = match &call.op {
         Op::Incr { ttl_ms, kind, .. } => (*ttl_ms, *kind),
         Op::Limit { rule, hit } if rule.policy.adds_up() && hit.counts && hit.cost > 0 => (Some(rule.window_ms), None),
         _ => return Expected::ANY,
     };
     store.expect_buffered(key, call.made_at);
-    store.expect_counter(key, creation, (call.stamp, call.made_at))
+    store.expect_counter(key, ttl_ms, kind, call.stamp, call.made_at)
 }
 
 fn estimated_values(store: &Store, call: &Call) -> Vec<Result<i64, Refusal>> {

@@ -174,7 +174,7 @@ fn a_caller_remembers_the_counter_of_an_unanswered_increment_beside_a_raised_tom
     owner.del(KEY, OWNER).unwrap();
     caller.apply_copy(&whole(&owner, KEY), true);
     let stamp = next_call(&caller, &owner);
-    caller.expect_counter(KEY, (None, None), (stamp, stamp));
+    caller.expect_counter(KEY, None, None, stamp, stamp);
 
     owner.adopt_as_owner(KEY, Term::with_count(18), true);
     caller.apply_copy(&whole(&owner, KEY), true);
@@ -329,7 +329,7 @@ fn a_woken_owner_keeps_no_key_that_a_late_handoff_has_begun() {
         caller.segment().hlc_observe(inherited.heard_at, caller.clock());
         if is_counter {
             let stamp = next_call(&caller, &woken);
-            caller.expect_counter(KEY, (None, None), (stamp, stamp));
+            caller.expect_counter(KEY, None, None, stamp, stamp);
             caller.incr(KEY, 4, None, WriteRole::Degraded).unwrap();
             woken.merge_handoff(&whole(&caller, KEY), term);
         } else {

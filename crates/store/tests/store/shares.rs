@@ -96,7 +96,7 @@ fn a_write_follows_the_unanswered_increments_of_all_workers() {
             let incr = Op::Incr { deltas: vec![1], ttl_ms: None, kind: None };
             owns.store.call_at(stamps[applied], KEY, &incr, owner(1), None).unwrap();
             for stamp in [stamps[gives_up_first], stamps[1 - gives_up_first]] {
-                calls.store.expect_counter(KEY, (None, None), (stamp, stamp));
+                calls.store.expect_counter(KEY, None, None, stamp, stamp);
             }
             calls.store.execute(KEY, &op, WriteRole::Degraded);
             owns.store.replay(&calls.copy().unwrap(), Term::with_count(1));
@@ -955,7 +955,7 @@ fn expect_none_wrong(seeds: u64, with_ends: bool) {
 #[test]
 fn what_is_counted_late_ends_with_a_delete_that_came_after_its_call() {
     let (a, b) = (Host::new(1_000), Host::new(9_000));
-    let expect = || b.store.expect_counter(KEY, (None, None), (Stamp::NONE, Stamp::NONE));
+    let expect = || b.store.expect_counter(KEY, None, None, Stamp::NONE, Stamp::NONE);
     let count = |by, expected| {
         b.store.count_late(KEY, &Op::Incr { deltas: vec![by], ttl_ms: None, kind: None }, expected).is_some()
     };

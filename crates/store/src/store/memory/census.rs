@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::buckets::Buckets;
-use super::prefix::{Lifetime, Prefix, Sampled, flooding, largest};
+use super::prefix::{Lifetime, Prefix, Sampled, flooding, narrow};
 use super::shard::Locked;
 use crate::kind::Kind;
 use crate::record::{Key, KeyBuf};
@@ -51,12 +51,12 @@ impl Spared {
 }
 
 /// The rule that loses counts: the one with most counts of a single hit if those are many, and otherwise the largest.
-fn rule_giving_way(mut sample: Vec<Sampled>) -> Option<Prefix> {
+fn rule_giving_way(sample: &[Sampled]) -> Option<Prefix> {
     let one_hit_bytes: usize = sample.iter().filter(|it| it.has_one_hit).map(|it| it.bytes).sum();
-    if one_hit_bytes * ONE_HIT_PARTS > sample.iter().map(|it| it.bytes).sum() {
-        sample.retain(|it| it.has_one_hit);
-    }
-    largest(&sample)
+    let are_many = one_hit_bytes * ONE_HIT_PARTS > sample.iter().map(|it| it.bytes).sum();
+    // Their age does not matter, so none counts as young.
+    let deciding = sample.iter().filter(|it| it.has_one_hit || !are_many).map(|it| (it, 0));
+    Some(narrow(deciding.collect())?.0)
 }
 
 impl Locked<'_> {
@@ -123,7 +123,7 @@ impl StoreCore {
 
     fn spared_by(&self, mut sample: Vec<Sampled>, kind: Kind, entries: u64) -> Spared {
         if kind == Kind::Limit {
-            return rule_giving_way(sample).map_or(Spared::NONE, |rule| Spared::ALL.without(rule));
+            return rule_giving_way(&sample).map_or(Spared::NONE, |rule| Spared::ALL.without(rule));
         }
         if kind != Kind::Cache {
             return flooding(&sample).map_or(Spared::ALL, |(flood, _)| Spared::ALL.without(flood));

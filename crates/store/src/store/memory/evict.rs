@@ -294,7 +294,9 @@ impl Locked<'_> {
     fn delete_evicted(&mut self, reference: u32, key: Key<'_>, hash: u64, term: Term) -> Result<(), Fail> {
         let mut item = self.load(reference);
         let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
-        (item.kind, item.term, item.stamp) = (Kind::Evicted, term, self.inner.hlc());
+        item.kind = Kind::Evicted;
+        item.term = term;
+        item.stamp = self.inner.hlc();
         item.flags = Meta::DIRTY;
         self.save(key, hash, Some(reference), &item, content, None).map(drop)
     }

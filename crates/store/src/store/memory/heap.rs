@@ -93,9 +93,8 @@ impl Locked<'_> {
     pub fn allocate(&mut self, least: usize, most: usize) -> Option<(u32, usize)> {
         let heaps = &self.area.global().heaps;
         let first = self.index % HEAPS;
-        let order = || (first..HEAPS).chain(0..first);
         for waits in [false, true] {
-            for index in order().filter(|index| heaps[*index].classes() >> class_of(most) != 0) {
+            for index in (first..HEAPS).chain(0..first).filter(|index| heaps[*index].classes() >> class_of(most) != 0) {
                 if let found @ Some(_) = self.allocate_in(index, waits, most, most) {
                     return found;
                 }

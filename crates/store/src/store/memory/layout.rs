@@ -342,6 +342,7 @@ pub(crate) struct Area {
     arena: usize,
     arena_len: usize,
     pub buffer_cells: usize,
+    /// The reference of the first heap.
     heaps: usize,
     /// Granules of one heap, a multiple of 64.
     pub heap_granules: usize,
@@ -375,14 +376,14 @@ impl Area {
         let sets = std::array::from_fn(|_| BucketSet { groups: plan.take(groups), summary: plan.take(groups / 64) });
         // At most half of the request ids that an owner remembers, so that it still knows every request in flight.
         let buffer_cells = (memory >> 15).min(IDS_KEPT as usize / 2);
+        let buffer_len = buffer_cells * BUFFER_CELL;
         let more_lock_ends = if segment.predates_layout_9() { 0 } else { (memory >> 22) * LOCK_ENDS_MIN };
         let lock_end_count = LOCK_ENDS_MIN + more_lock_ends;
         // A lock-free reader with a stale reference may read the longest entry past the end of the arena.
-        let left = len - plan.end - buffer_cells * BUFFER_CELL - 2 * (ENTRY_HEAD + KEY_MAX) - 4 * more_lock_ends;
+        let left = len - plan.end - buffer_len - 2 * (ENTRY_HEAD + KEY_MAX) - 4 * more_lock_ends;
         let heap_granules = left / HEAPS / (64 * GRANULE + 8) * 64;
         let edges = plan.take(HEAPS * heap_granules / 64);
         let arena = plan.end.next_multiple_of(128);
-        let heaps = arena + buffer_cells * BUFFER_CELL;
         plan.end = len - 4 * lock_end_count;
         let area = Self {
             segment,
@@ -399,9 +400,9 @@ impl Area {
             lock_ends: plan.take(lock_end_count),
             edges,
             arena,
-            arena_len: heaps - arena + HEAPS * heap_granules * GRANULE,
+            arena_len: buffer_len + HEAPS * heap_granules * GRANULE,
             buffer_cells,
-            heaps,
+            heaps: (arena + buffer_len) / GRANULE,
             heap_granules,
         };
         let set_up = || {
@@ -525,12 +526,12 @@ impl Area {
 
     /// The reference of a heap's first granule.
     pub fn heap_start(&self, heap: usize) -> u32 {
-        (self.heaps / GRANULE + heap * self.heap_granules) as u32
+        (self.heaps + heap * self.heap_granules) as u32
     }
 
     /// The heap that holds all of this block.
     pub fn heap_of(&self, reference: u32, granules: usize) -> usize {
-        let at = (reference as usize).wrapping_sub(self.heaps / GRANULE);
+        let at = (reference as usize).wrapping_sub(self.heaps);
         let heap = at / self.heap_granules;
         let fits = heap < HEAPS && granules != 0 && at % self.heap_granules + granules <= self.heap_granules;
         self.expect(fits, "a block outside its heap");
@@ -539,7 +540,7 @@ impl Area {
 
     /// The word and the bit that say whether this granule of a heap is the first or the last of a free block.
     pub fn edge(&self, reference: u32) -> (&AtomicU64, u64) {
-        let at = (reference as usize).wrapping_sub(self.heaps / GRANULE);
+        let at = (reference as usize).wrapping_sub(self.heaps);
         let word = self.edges.get(at / 64).unwrap_or_else(|| self.damaged("a block outside its heap"));
         (word, 1 << (at % 64))
     }

@@ -190,13 +190,9 @@ pub(crate) fn flooding(sample: &[Sampled]) -> Option<(Prefix, Key<'_>)> {
     narrow(group)
 }
 
-/// The prefix with the most bytes, whether it grows or not. `None`: the sample is empty.
-pub(crate) fn largest(sample: &[Sampled]) -> Option<Prefix> {
-    Some(narrow(sample.iter().map(|sampled| (sampled, 0)).collect())?.0)
-}
-
-/// Follows the names word by word into the [`flooding_part`].
-fn narrow(mut group: Group<'_>) -> Option<(Prefix, Key<'_>)> {
+/// Follows the names word by word into the [`flooding_part`]. If no key is young, that is the prefix with the most bytes.
+/// Returns one of its keys too. `None`: the group is empty.
+pub(crate) fn narrow(mut group: Group<'_>) -> Option<(Prefix, Key<'_>)> {
     let all_bytes = bytes_of(&group);
     (_, group) = flooding_part(&group, group.iter().map(|(it, _)| (it.key.as_key().namespace, it.lifetime)))?;
     let mut prefix = Prefix { hash: 0, words: 0, is_open: false };

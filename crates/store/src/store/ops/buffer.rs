@@ -7,7 +7,7 @@
 use std::ops::Range;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
 
-use crate::error::NoReply::{NotApplied, Unknown};
+use crate::error::NoReply::NotApplied;
 use crate::error::Refusal;
 use crate::metrics::Lost;
 use crate::ratelimit::{Hit, LIMIT_MAX, Policy, Rule, WINDOW_MS_MAX};
@@ -206,14 +206,14 @@ impl Store {
         {
             let ttl_ms = Some(cell.words[TTL].load(Relaxed)).filter(|ttl_ms| *ttl_ms != 0);
             let stamp = Stamp::from_bits(cell.words[STAMP].load(Acquire));
-            self.expect_counter(key, (ttl_ms, None), (stamp, if stamp == Stamp::NONE { made_at } else { stamp }));
+            self.expect_counter(key, ttl_ms, None, stamp, if stamp == Stamp::NONE { made_at } else { stamp });
         }
     }
 
     /// Begins the counter of an overdue amount.
     pub fn expect_taken(&self, buffered: &Buffered) -> Expected {
         let stamp = Stamp::from_bits(self.inner.area.word(buffered.reference, STAMP).load(Acquire));
-        let expected = self.expect_counter(buffered.key.as_key(), (buffered.ttl_ms, None), (stamp, stamp));
+        let expected = self.expect_counter(buffered.key.as_key(), buffered.ttl_ms, None, stamp, stamp);
         self.inner.area.word(buffered.reference, SHAPE).fetch_or(EXPECTED, Release);
         expected
     }
@@ -322,11 +322,11 @@ impl Store {
             }
             match self.resolve(stream, id) {
                 Ok(Ok(())) => self.free_buffered(&buffered),
-                Ok(Err(Unknown(_))) | Err(_) => self.lose_buffered(&buffered, Lost::Unresolved),
                 Ok(Err(NotApplied(_))) => {
                     self.note_sent(&buffered, None);
                     found.push((buffered, None));
                 }
+                _ => self.lose_buffered(&buffered, Lost::Unresolved),
             }
         }
         found

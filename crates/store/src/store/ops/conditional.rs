@@ -9,7 +9,7 @@ use crate::store::{Fail, KEEP_TTL, LockedKey, Store, WriteRole};
 
 impl LockedKey<'_, '_> {
     /// The value of a live entry as a script reads it. Errors: Busy if the owner has only a placeholder so far.
-    fn text_of(&self, item: &Item) -> Result<Vec<u8>, Refusal> {
+    pub fn text_of(&self, item: &Item) -> Result<Vec<u8>, Refusal> {
         match item.form {
             Form::Counter => Ok(item.total().to_string().into_bytes()),
             Form::Placeholder(_) => Err(Refusal::Busy),

@@ -13,12 +13,7 @@ use crate::segment::delays::PATIENCE_MAX_MS;
 use crate::store::copies::merge::{ended, read};
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::layout::Meta;
-use crate::store::{Fail, LockedKey, Store, TOMBSTONE_GRACE_SHORT_MS, WriteRole, is_remnant};
-
-/// A key without an entry may have had a tombstone until now, which other hosts still keep. That is older than this.
-fn tombstone_age_min_ms() -> u64 {
-    testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2
-}
+use crate::store::{LockedKey, Store, TOMBSTONE_GRACE_SHORT_MS, WriteRole, is_remnant};
 
 /// The counter in which an unresolved increment counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,6 +173,8 @@ impl LockedKey<'_, '_> {
                 || self.segment.annex().ends_kept_from.get() != Stamp::NONE
                 || self.inner.may_have_ended_within(self.hash, age_ms + 1)
         };
+        // A key without an entry may have had a tombstone until now, which other hosts still keep. That is older than this.
+        let tombstone_age_min_ms = || testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2;
         let is_outranked = match old {
             Some(old) => old.stamp >= wanted,
             None if wanted <= self.inner.area.global().forgotten_delete.get() => true,
@@ -219,33 +216,6 @@ impl LockedKey<'_, '_> {
         let series = old.and_then(Item::possible_stamps).map_or(before.series, begun);
         let series = series.next(at).including(self.named_stamp, PATIENCE_MAX_MS);
         Diverged { at: if self.named_stamp == Stamp::NONE { at } else { self.inner.hlc() }, series, ..before }
-    }
-
-    fn expect_counter(&mut self, ttl_ms: Option<u64>, made_at: Stamp, owner: Option<u64>) -> Result<Incarnation, Fail> {
-        let loaded = self.open();
-        if let Some(old) = loaded.live() {
-            // A call that began after this entry has sent it ahead, so only a concurrent one can begin another counter.
-            let is_concurrent = |_: &u64| self.named_stamp.ms_since(old.incarnation.stamp) <= PATIENCE_MAX_MS;
-            let mut item = old.clone();
-            item.shares.join(&owner.filter(is_concurrent).map(|origin| owners_counter(origin, self.named_stamp)));
-            if let Some([first, last]) = item.possible_stamps().filter(|it| Some(*it) != old.possible_stamps()) {
-                let needed = [first, old.incarnation.stamp, last];
-                item.shares.list.retain(|it| it.read_at != UNREAD || needed.contains(&it.incarnation.stamp));
-                self.write(&item)?;
-            }
-            return Ok(old.incarnation);
-        }
-        let old = loaded.item.as_ref();
-        let mut item = self.new_incarnation(old, Form::Counter, loaded.expiry_after(ttl_ms));
-        if made_at != Stamp::NONE && old.is_none_or(|old| old.latest_stamp() < made_at) {
-            item.incarnation.stamp = made_at;
-        }
-        item.flags |= Meta::PENDING;
-        self.inner.own_share(self.key, &mut item, self.role);
-        item.shares.list.extend(owner.map(|origin| owners_counter(origin, self.named_stamp)));
-        self.write(&item)?;
-        self.report_expired(old);
-        Ok(item.incarnation)
     }
 
     /// Whether the key's entry has the `expected` counter.
@@ -357,13 +327,38 @@ impl Store {
     pub fn expect_counter(
         &self,
         key: Key<'_>,
-        (ttl_ms, kind): (Option<u64>, Option<Kind>),
-        (stamp, made_at): (Stamp, Stamp),
+        ttl_ms: Option<u64>,
+        kind: Option<Kind>,
+        stamp: Stamp,
+        made_at: Stamp,
     ) -> Expected {
         let owner = self.callee_of(key, stamp);
         let begun = self.change(key, WriteRole::Degraded, kind, |locked| {
             locked.named_stamp = stamp;
-            locked.expect_counter(ttl_ms, made_at, owner)
+            let loaded = locked.open();
+            if let Some(old) = loaded.live() {
+                // A call that began after this entry has sent it ahead, so only a concurrent one can begin another counter.
+                let is_concurrent = |_: &u64| stamp.ms_since(old.incarnation.stamp) <= PATIENCE_MAX_MS;
+                let mut item = old.clone();
+                item.shares.join(&owner.filter(is_concurrent).map(|origin| owners_counter(origin, stamp)));
+                if let Some([first, last]) = item.possible_stamps().filter(|it| Some(*it) != old.possible_stamps()) {
+                    let needed = [first, old.incarnation.stamp, last];
+                    item.shares.list.retain(|it| it.read_at != UNREAD || needed.contains(&it.incarnation.stamp));
+                    locked.write(&item)?;
+                }
+                return Ok(old.incarnation);
+            }
+            let old = loaded.item.as_ref();
+            let mut item = locked.new_incarnation(old, Form::Counter, loaded.expiry_after(ttl_ms));
+            if made_at != Stamp::NONE && old.is_none_or(|old| old.latest_stamp() < made_at) {
+                item.incarnation.stamp = made_at;
+            }
+            item.flags |= Meta::PENDING;
+            self.inner.own_share(key, &mut item, locked.role);
+            item.shares.list.extend(owner.map(|origin| owners_counter(origin, stamp)));
+            locked.write(&item)?;
+            locked.report_expired(old);
+            Ok(item.incarnation)
         });
         Expected(begun.ok())
     }

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::Refusal;
 use crate::record::{Key, Stamp};
 use crate::segment::waits::Wakeup;
-use crate::store::memory::item::{Form, Item};
+use crate::store::memory::item::Item;
 use crate::store::memory::room::Room;
 use crate::store::{LockedKey, Store, StoreCore};
 
@@ -75,11 +75,7 @@ impl Store {
             // The incarnation of a session is no time.
             let written = if total.is_some() || key.is_session() { 0 } else { item.incarnation.stamp.to_bits() << 1 };
             let version = if assigns { locked.assign(fingerprint, written, last) } else { written };
-            let value = match item.form {
-                _ if version <= last => None,
-                Form::Bytes(_) => Some(locked.bytes_of(&item)),
-                _ => total.map(|total| total.to_string().into_bytes()),
-            };
+            let value = if version > last { locked.text_of(&item).ok() } else { None };
             Ok(Versioned { version, fingerprint, value, ttl_ms: item.expires_at.checked_sub(now_ms) })
         })
     }
