@@ -8,14 +8,19 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Key, Stamp, State};
 use crate::segment::Segment;
+use crate::segment::damage::guard;
 use crate::store::memory::item::{Content, Form, Item, expiry_after};
-use crate::store::memory::layout::{EntryRef, Meta, shard_of};
+use crate::store::memory::layout::{ENTRY_HEAD, EntryRef, Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, RequestId, Store, StoreCore, WriteRole};
 
 /// A reply has a placeholder for a longer value. The caller already has the bytes, or reads them when it needs them.
 const STATE_BYTES_MAX: u32 = 4096;
+/// Most attempts of one operation. It makes room between them.
+const ATTEMPTS: usize = 12;
+/// From this attempt on, a write uses scraps instead of evicting more.
+const SCRAPS_FROM_ATTEMPT: usize = 2;
 
 /// One attempt at an operation on one key.
 pub(crate) struct LockedKey<'a, 's> {
@@ -161,6 +166,60 @@ impl Store {
     pub(crate) fn look_at<R>(&self, key: Key<'_>, look: impl FnOnce(&LockedKey<'_, '_>) -> R) -> Result<R, Refusal> {
         let hash = self.hash(key);
         Ok(look(&LockedKey::new(&mut self.inner.lock(shard_of(hash))?, key, hash)))
+    }
+
+    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it does what `room` allows, and retries.
+    pub(crate) fn attempt_for<R>(
+        &self,
+        hash: u64,
+        room: Room,
+        mut attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
+    ) -> Result<R, Refusal> {
+        let mut tried = 0;
+        let mut takes_scraps = room == Room::Free;
+        let mut counts_as_limit = false;
+        guard(|| {
+            loop {
+                let mut locked = self.inner.lock(shard_of(hash))?;
+                locked.room = room;
+                locked.takes_scraps = takes_scraps;
+                locked.counts_as_limit = counts_as_limit;
+                let result = attempt(&mut locked);
+                let Locked { allocated, has_grown_markers, may_count_as_limit, .. } = locked;
+                drop(locked);
+                let Err(Fail::Need(need)) = result else {
+                    if has_grown_markers {
+                        self.inner.trim_markers(allocated.max(ENTRY_HEAD));
+                    }
+                    if allocated != 0 && room == Room::Own && self.inner.options.clustered {
+                        self.inner.after_write(allocated);
+                    }
+                    return result
+                        .map_err(|fail| if let Fail::Refused(refusal) = fail { refusal } else { Refusal::MemoryFull });
+                };
+                tried += 1;
+                // Scraps join to larger blocks when their neighbours are freed. So a write leaves a few, and evicts instead.
+                let may_evict = takes_scraps || need.is_capped || room == Room::Own && self.inner.slack_used() != 0;
+                // Other writers may take what it frees, so it frees more each time.
+                let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
+                let has_room =
+                    may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes, room);
+                if has_room || !takes_scraps {
+                    takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
+                } else if may_count_as_limit && need.kind == Kind::Counter {
+                    self.inner.count_counter_as_limit();
+                    counts_as_limit = true;
+                    takes_scraps = false;
+                    tried = 0;
+                } else {
+                    // A load reports what it has left out by itself.
+                    if room != Room::Free {
+                        self.inner.count_refusal(need.kind);
+                    }
+                    return Err(Refusal::MemoryFull);
+                }
+            }
+        })?
     }
 
     /// Runs `attempt` under the lock of the key's shard. If that lacks memory, it does what `room` allows, and retries.

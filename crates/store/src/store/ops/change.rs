@@ -1,4 +1,5 @@
-//! The basic reads and changes of one key: increment, replace, remove, set the expiry. `op` builds on them.
+//! The basic reads and changes of one key: increment, replace, append, swap, remove, set the expiry. `op` builds on
+//! them.
 
 use std::mem::MaybeUninit;
 use std::ops::RangeInclusive;
@@ -11,15 +12,10 @@ use crate::kind::Kind;
 use crate::record::{Diverged, Incarnation, Key, Name, Share, Shares, Stamp, State, Term, canonical_integer};
 use crate::segment::damage::guard;
 use crate::store::memory::item::{Content, Form, Item, expiry_after};
-use crate::store::memory::layout::{ENTRY_HEAD, Meta, shard_of};
+use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
-use crate::store::memory::shard::Locked;
-use crate::store::{Counted, Fail, Loaded, LockedKey, Store, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
+use crate::store::{Counted, Fail, KEEP_TTL, Loaded, LockedKey, Store, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
 
-/// Most attempts of one operation. It makes room between them.
-const ATTEMPTS: usize = 12;
-/// From this attempt on, a write uses scraps instead of evicting more.
-const SCRAPS_FROM_ATTEMPT: usize = 2;
 /// Writes alone raise the uses of an entry up to this. The higher ones are for reads, and for limits that are reached.
 const WRITTEN_USES_MAX: u8 = 5;
 /// A write has reached all hosts after so many milliseconds. A host that lags more gets degraded answers.
@@ -362,6 +358,52 @@ impl LockedKey<'_, '_> {
         Ok(true)
     }
 
+    /// The value of a live entry as a script reads it. Errors: Busy if the owner has only a placeholder so far.
+    pub fn text_of(&self, item: &Item) -> Result<Vec<u8>, Refusal> {
+        match item.form {
+            Form::Counter => Ok(item.total().to_string().into_bytes()),
+            Form::Placeholder(_) => Err(Refusal::Busy),
+            Form::Bytes(_) | Form::Tombstone => Ok(self.bytes_of(item)),
+        }
+    }
+
+    /// Returns the new length. A missing key is created without an expiry.
+    pub fn append(&mut self, more: &[u8]) -> Result<usize, Fail> {
+        let loaded = self.open();
+        let (mut value, expires_at) = match loaded.live() {
+            Some(item) => (self.text_of(item)?, item.expires_at),
+            None => (Vec::new(), 0),
+        };
+        value.extend_from_slice(more);
+        self.replace_at(Write::Update, &loaded, &value, expires_at)?;
+        Ok(value.len())
+    }
+
+    /// If the value is `expected` (`None`: absent), replaces it with `new` (`None`: deletes it). Returns whether it
+    /// matched.
+    pub fn cas(&mut self, expected: Option<&[u8]>, new: Option<&[u8]>, ttl_ms: Option<u64>) -> Result<bool, Fail> {
+        self.check_len(new.unwrap_or_default())?;
+        let loaded = self.open();
+        let live = loaded.live();
+        let as_expected = match (live, expected) {
+            (Some(item), Some(expected)) => self.text_of(item)? == expected,
+            _ => live.is_none() && expected.is_none(),
+        };
+        if !as_expected {
+            self.explains_refusal = live.is_some();
+        } else if let Some(new) = new {
+            let expires_at = match ttl_ms {
+                Some(KEEP_TTL) => live.map_or(0, |item| item.expires_at),
+                _ => loaded.expiry_after(ttl_ms),
+            };
+            let write = if live.is_some() { Write::Update } else { Write::Claim { expires: expires_at != 0 } };
+            self.replace_at(write, &loaded, new, expires_at)?;
+        } else {
+            self.remove()?;
+        }
+        Ok(as_expected)
+    }
+
     /// Reads under the lock.
     fn value(&self) -> Option<Value<'static>> {
         let item = self.item().filter(|item| item.is_live(self.now_ms()))?;
@@ -386,60 +428,6 @@ impl LockedKey<'_, '_> {
 }
 
 impl Store {
-    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it does what `room` allows, and retries.
-    pub(crate) fn attempt_for<R>(
-        &self,
-        hash: u64,
-        room: Room,
-        mut attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
-    ) -> Result<R, Refusal> {
-        let mut tried = 0;
-        let mut takes_scraps = room == Room::Free;
-        let mut counts_as_limit = false;
-        guard(|| {
-            loop {
-                let mut locked = self.inner.lock(shard_of(hash))?;
-                locked.room = room;
-                locked.takes_scraps = takes_scraps;
-                locked.counts_as_limit = counts_as_limit;
-                let result = attempt(&mut locked);
-                let Locked { allocated, has_grown_markers, may_count_as_limit, .. } = locked;
-                drop(locked);
-                let Err(Fail::Need(need)) = result else {
-                    if has_grown_markers {
-                        self.inner.trim_markers(allocated.max(ENTRY_HEAD));
-                    }
-                    if allocated != 0 && room == Room::Own && self.inner.options.clustered {
-                        self.inner.after_write(allocated);
-                    }
-                    return result
-                        .map_err(|fail| if let Fail::Refused(refusal) = fail { refusal } else { Refusal::MemoryFull });
-                };
-                tried += 1;
-                // Scraps join to larger blocks when their neighbours are freed. So a write leaves a few, and evicts instead.
-                let may_evict = takes_scraps || need.is_capped || room == Room::Own && self.inner.slack_used() != 0;
-                // Other writers may take what it frees, so it frees more each time.
-                let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
-                let has_room =
-                    may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes, room);
-                if has_room || !takes_scraps {
-                    takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
-                } else if may_count_as_limit && need.kind == Kind::Counter {
-                    self.inner.count_counter_as_limit();
-                    counts_as_limit = true;
-                    takes_scraps = false;
-                    tried = 0;
-                } else {
-                    // A load reports what it has left out by itself.
-                    if room != Room::Free {
-                        self.inner.count_refusal(need.kind);
-                    }
-                    return Err(Refusal::MemoryFull);
-                }
-            }
-        })?
-    }
-
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
     /// keeps its expiry. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
@@ -499,6 +487,48 @@ impl Store {
     /// Deletes the key and returns whether it existed. Errors: Busy.
     pub fn del(&self, key: Key<'_>, role: WriteRole) -> Result<bool, Refusal> {
         self.change(key, role, None, |locked| locked.delete())
+    }
+
+    /// If the key still has the bytes `held` of incarnation `now`, restores the `bytes` of `before` and returns `true`. The
+    /// write has the same id on every host that makes it, and gets `kind`. Errors (nothing changed): MemoryFull, Busy.
+    pub fn restore(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        [before, now]: [Incarnation; 2],
+        [bytes, held]: [&[u8]; 2],
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        // A counter cannot return to an earlier incarnation. Two different new ones would add up.
+        let has_counter = canonical_integer(bytes).or(canonical_integer(held)).is_some();
+        let before = if has_counter { Incarnation { origin: now.origin.wrapping_add(1), ..now } } else { before };
+        self.change(key, role, kind, |locked| {
+            locked.is_undo = true;
+            let loaded = locked.open();
+            let is_held = |item: &Item| !item.is_counter() || locked.text_of(item).is_ok_and(|it| it == held);
+            let is_same = loaded.live().is_some_and(|it| it.incarnation == now && !it.is_remnant() && is_held(it));
+            if is_same {
+                locked.replace_in(&loaded, bytes, loaded.expiry_after(ttl_ms), Some(before))?;
+            }
+            Ok(is_same)
+        })
+    }
+
+    /// For an undo that cannot [restore](Self::restore) an incarnation: replaces `held` with `before`. `None` stands for
+    /// an absent key. Returns whether it matched. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    pub fn swap_back(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        [held, before]: [Option<&[u8]>; 2],
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        self.change(key, role, kind, |locked| {
+            locked.is_undo = true;
+            locked.cas(held, before, ttl_ms)
+        })
     }
 
     /// Reads the local copy and calls `f` with it, no lock held; `None`: absent or expired. Errors: Busy.
