@@ -165,7 +165,7 @@ impl Store {
     /// Calls `look` under the lock of the key's shard. It must need no memory. Errors: Busy, Damaged.
     pub(crate) fn look_at<R>(&self, key: Key<'_>, look: impl FnOnce(&LockedKey<'_, '_>) -> R) -> Result<R, Refusal> {
         let hash = self.hash(key);
-        Ok(look(&LockedKey::new(&mut self.inner.lock(shard_of(hash))?, key, hash)))
+        guard(|| Ok(look(&LockedKey::new(&mut self.inner.lock(shard_of(hash))?, key, hash))))?
     }
 
     /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it does what `room` allows, and retries.

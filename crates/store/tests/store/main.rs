@@ -2,6 +2,7 @@
 
 mod buffer;
 mod busy;
+mod damage;
 mod expiry;
 mod figures;
 mod floods;
