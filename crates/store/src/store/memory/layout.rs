@@ -327,7 +327,7 @@ pub(crate) struct Area {
     pub bucket_mask: u64,
     pub streams: Slice<StreamIds>,
     pub process_streams: Slice<ProcessStreamIds>,
-    /// Its length is a power of two.
+    /// The lengths of these two are powers of two.
     denied: Slice<DeniedCell>,
     closed: Slice<AtomicU64>,
     /// The two parts of the listed locks.
@@ -510,7 +510,7 @@ impl Area {
 
     /// Until when this host has no allowance for the keys with this `hash`, in coarse monotonic milliseconds.
     pub fn closed_until(&self, hash: u64) -> &AtomicU64 {
-        &self.closed[hash as usize % self.closed.len()]
+        &self.closed[hash as usize & (self.closed.len() - 1)]
     }
 
     /// The last second in which a lock with this `hash` has ended, if its entry is freed. By the coarse monotonic clock.

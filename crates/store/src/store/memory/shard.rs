@@ -126,9 +126,8 @@ impl StoreCore {
             _guard: guard,
             changed: None,
         };
-        if load_all(&shard.unlinked) != [0; 3]
-            || shard.committed.load(Ordering::Acquire) | shard.pinned.load(Ordering::Relaxed) != 0
-        {
+        let unlinked = shard.unlinked.iter().fold(0, |any, chain| any | chain.load(Ordering::Relaxed));
+        if unlinked | shard.committed.load(Ordering::Acquire) | shard.pinned.load(Ordering::Relaxed) != 0 {
             locked.recover()?;
         }
         Ok(locked)

@@ -190,10 +190,10 @@ impl StoreCore {
         if head.load(Ordering::Relaxed) != (len as u64) << 32 {
             return None;
         }
-        for (word, cell) in short[..len.div_ceil(8)].iter_mut().zip(data) {
+        for (word, cell) in short.iter_mut().zip(&data[..len.div_ceil(8)]) {
             word.write(cell.load(Ordering::Relaxed));
         }
-        // SAFETY: `data` is longer than `short`, so the loop has initialised `len` bytes. Any bit pattern is a valid byte.
+        // SAFETY: `len` fits into `short`, so the loop has initialised `len` bytes. Any bit pattern is a valid byte.
         Some(unsafe { std::slice::from_raw_parts(short.as_ptr().cast(), len) })
     }
 
