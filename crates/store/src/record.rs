@@ -61,6 +61,12 @@ impl Key<'_> {
         placement::slot(self.name)
     }
 
+    /// Its length in bytes, with its namespace.
+    #[inline(always)]
+    pub(crate) fn full_len(self) -> usize {
+        self.namespace.len() + self.name.len()
+    }
+
     /// Whether this is the key of a rate limit.
     pub fn is_limit(&self) -> bool {
         self.namespace.first() == Some(&LIMIT_PREFIX)
@@ -134,7 +140,7 @@ impl Clone for KeyBuf {
 impl KeyBuf {
     /// Copies `key`. The caller must have checked its lengths.
     pub fn new(key: Key<'_>) -> Self {
-        let mut bytes = SmallVec::with_capacity(key.namespace.len() + key.name.len());
+        let mut bytes = SmallVec::with_capacity(key.full_len());
         bytes.extend_from_slice(key.namespace);
         bytes.extend_from_slice(key.name);
         Self { bytes, namespace_len: key.namespace.len() as u8 }

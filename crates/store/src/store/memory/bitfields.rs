@@ -140,14 +140,6 @@ pub(crate) fn split(word: u64) -> (u32, u32) {
     (word as u32, (word >> 32) as u32)
 }
 
-impl Key<'_> {
-    /// Its bytes with those of its namespace.
-    #[inline(always)]
-    pub(crate) fn full_len(self) -> usize {
-        self.namespace.len() + self.name.len()
-    }
-}
-
 /// Word 7 of an entry. From the lowest bit: 40 bits of the expiry, 11 of the key's length with its namespace, 7 of the
 /// namespace's length, and the flags.
 #[derive(Clone, Copy)]

@@ -133,6 +133,7 @@ impl<'s> Locked<'s> {
     pub fn free_deferred(&mut self) {
         for (heap, list) in self.shard.deferred.iter().enumerate() {
             let chain = list.load(Relaxed);
+            // While the heap is still held, each piece would only return to this list.
             if chain != 0 && self.take_heap(heap, true) {
                 self.put(self.unlinked(Part::Content), chain);
                 self.put(list, 0);

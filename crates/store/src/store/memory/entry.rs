@@ -134,18 +134,7 @@ impl Locked<'_> {
         let own = meta.has_own().then_some(value);
         let (diverged, shares) = match entry.only_share(me, own) {
             Some(share) => (Diverged::default(), Shares::only(share)),
-            None => {
-                let mut bytes = Vec::new();
-                if records != 0 {
-                    self.area.read_chain(entry.chain(), records * Row::LEN, &mut bytes);
-                }
-                let mut rows: Rows = decode_rows(&bytes, records).collect();
-                if let Some(share) = entry.inline_share(me, &rows) {
-                    rows.insert(0, Row::of_share(&share));
-                    rows.extend(Row::of_epoch(share.incarnation, share.epoch));
-                }
-                read_rows(rows, incarnation, me, own)
-            }
+            None => read_rows(self.load_rows(entry, records), incarnation, me, own),
         };
         let mut item = Item {
             form,
@@ -164,6 +153,20 @@ impl Locked<'_> {
             item.shares.list.iter_mut().filter(|it| it.is_open).for_each(|it| it.amount = value.wrapping_sub(others));
         }
         item
+    }
+
+    /// The rows of an entry's room, and at most `count` of its chain.
+    fn load_rows(&self, entry: EntryRef<'_>, count: usize) -> Rows {
+        let mut bytes = Vec::new();
+        if count != 0 {
+            self.area.read_chain(entry.chain(), count * Row::LEN, &mut bytes);
+        }
+        let mut rows: Rows = decode_rows(&bytes, count).collect();
+        if let Some(share) = entry.inline_share(self.inner.origin(), &rows) {
+            rows.insert(0, Row::of_share(&share));
+            rows.extend(Row::of_epoch(share.incarnation, share.epoch));
+        }
+        rows
     }
 
     /// The bytes of memory that an entry takes, with its chains.

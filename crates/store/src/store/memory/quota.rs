@@ -145,7 +145,8 @@ impl StoreCore {
             }
             let load = if writer.is_evictable() { 0 } else { self.load_left_by(writer) };
             // One large value takes no more from a kind than many small ones would.
-            floor.max(kind.weight() * if load == 0 { size as u64 / writer.weight().max(1) } else { load })
+            let load = if load == 0 { size as u64 / writer.weight().max(1) } else { load };
+            floor.max(load * kind.weight())
         });
         self.bytes_of(kind).saturating_sub(kept)
     }

@@ -289,7 +289,7 @@ impl LockedKey<'_, '_> {
     pub fn remove(&mut self) -> Result<bool, Fail> {
         let Loaded { item, now_ms } = self.open();
         let Some(mut item) = item else {
-            // Other hosts may have missed the eviction of the key, and still have it.
+            // Other hosts may have missed the eviction of the key, and still have it. The end of the grace period counts.
             if self.inner.is_within(&self.inner.area.global().unsent_eviction_ms, TOMBSTONE_GRACE_MS + 1) {
                 self.end_missing()?;
             }

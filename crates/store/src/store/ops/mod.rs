@@ -10,6 +10,7 @@ mod limit;
 pub(super) mod lock_free;
 pub(super) mod op;
 pub(super) mod order;
+mod predecessor;
 pub(super) mod session;
 pub(super) mod version;
 pub(super) mod walk;
