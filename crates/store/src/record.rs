@@ -67,6 +67,12 @@ impl Key<'_> {
         (1..=KEY_LEN_MAX).contains(&self.name.len()) && self.namespace.len() <= NAMESPACE_LEN_MAX
     }
 
+    /// Its length in bytes, with its namespace.
+    #[inline(always)]
+    pub(crate) fn full_len(self) -> usize {
+        self.namespace.len() + self.name.len()
+    }
+
     /// Whether this is the key of a rate limit.
     pub fn is_limit(&self) -> bool {
         self.namespace.first() == Some(&LIMIT_PREFIX)
@@ -140,7 +146,7 @@ impl Clone for KeyBuf {
 impl KeyBuf {
     /// Copies `key`. The caller must have checked its lengths.
     pub fn new(key: Key<'_>) -> Self {
-        let mut bytes = SmallVec::with_capacity(key.namespace.len() + key.name.len());
+        let mut bytes = SmallVec::with_capacity(key.full_len());
         bytes.extend_from_slice(key.namespace);
         bytes.extend_from_slice(key.name);
         Self { bytes, namespace_len: key.namespace.len() as u8 }

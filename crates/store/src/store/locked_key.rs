@@ -8,14 +8,19 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Key, Stamp, State};
 use crate::segment::Segment;
-use crate::store::memory::item::{Content, Item, expiry_after};
-use crate::store::memory::layout::{EntryRef, Meta, shard_of};
+use crate::segment::damage::guard;
+use crate::store::memory::item::{Content, Form, Item, expiry_after};
+use crate::store::memory::layout::{ENTRY_HEAD, EntryRef, Meta, shard_of};
 use crate::store::memory::room::Room;
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, RequestId, Store, StoreCore, WriteRole};
 
 /// A reply has a placeholder for a longer value. The caller already has the bytes, or reads them when it needs them.
 const STATE_BYTES_MAX: u32 = 4096;
+/// Most attempts of one operation. It makes room between them.
+const ATTEMPTS: usize = 12;
+/// From this attempt on, a write uses scraps instead of evicting more.
+const SCRAPS_FROM_ATTEMPT: usize = 2;
 
 /// One attempt at an operation on one key.
 pub(crate) struct LockedKey<'a, 's> {
@@ -136,11 +141,9 @@ impl<'a, 's> LockedKey<'a, 's> {
 
     /// Like [`Self::write`]; `content` says what becomes of the entry's chain.
     pub fn write_with(&mut self, item: &Item, content: Content<'_>) -> Result<(), Fail> {
-        let mut bytes = Vec::new();
-        let content = match (content, self.at) {
-            (Content::Shares, Some(at)) => self.shard.content_of(at, item, &mut bytes),
-            _ => content,
-        };
+        let keeps_bytes = matches!((content, item.form), (Content::Shares, Form::Bytes(_))) && self.at.is_some();
+        let bytes = keeps_bytes.then(|| self.bytes_of(item));
+        let content = bytes.as_deref().map_or(content, Content::Bytes);
         self.at = Some(self.shard.save(self.key, self.hash, self.at, item, content, self.request)?);
         self.has_written = true;
         Ok(())
@@ -149,7 +152,7 @@ impl<'a, 's> LockedKey<'a, 's> {
     /// Replaces the pinned entry with a tombstone of `item`, which the other hosts get. If the entry is `pending`, its
     /// undelivered amount counts as lost.
     pub fn end(&mut self, item: Item, pending: bool) -> Result<(), Fail> {
-        self.at.map_or(Ok(()), |at| self.shard.end_entry(self.key, self.hash, at, item, pending, Meta::DIRTY).map(drop))
+        self.at.map_or(Ok(()), |at| self.shard.end_entry(self.key, self.hash, at, item, pending, Meta::DIRTY))
     }
 
     /// Frees the entry, and leaves no tombstone.
@@ -161,8 +164,62 @@ impl<'a, 's> LockedKey<'a, 's> {
 impl Store {
     /// Calls `look` under the lock of the key's shard. It must need no memory. Errors: Busy, Damaged.
     pub(crate) fn look_at<R>(&self, key: Key<'_>, look: impl FnOnce(&LockedKey<'_, '_>) -> R) -> Result<R, Refusal> {
-        let hash = self.inner.area.hash(key);
-        Ok(look(&LockedKey::new(&mut self.inner.lock(shard_of(hash))?, key, hash)))
+        let hash = self.hash(key);
+        guard(|| Ok(look(&LockedKey::new(&mut self.inner.lock(shard_of(hash))?, key, hash))))?
+    }
+
+    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it does what `room` allows, and retries.
+    pub(crate) fn attempt_for<R>(
+        &self,
+        hash: u64,
+        room: Room,
+        mut attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
+    ) -> Result<R, Refusal> {
+        let mut tried = 0;
+        let mut takes_scraps = room == Room::Free;
+        let mut counts_as_limit = false;
+        guard(|| {
+            loop {
+                let mut locked = self.inner.lock(shard_of(hash))?;
+                locked.room = room;
+                locked.takes_scraps = takes_scraps;
+                locked.counts_as_limit = counts_as_limit;
+                let result = attempt(&mut locked);
+                let Locked { allocated, has_grown_markers, may_count_as_limit, .. } = locked;
+                drop(locked);
+                let Err(Fail::Need(need)) = result else {
+                    if has_grown_markers {
+                        self.inner.trim_markers(allocated.max(ENTRY_HEAD));
+                    }
+                    if allocated != 0 && room == Room::Own && self.inner.options.clustered {
+                        self.inner.after_write(allocated);
+                    }
+                    return result
+                        .map_err(|fail| if let Fail::Refused(refusal) = fail { refusal } else { Refusal::MemoryFull });
+                };
+                tried += 1;
+                // Scraps join to larger blocks when their neighbours are freed. So a write leaves a few, and evicts instead.
+                let may_evict = takes_scraps || need.is_capped || room == Room::Own && self.inner.slack_used() != 0;
+                // Other writers may take what it frees, so it frees more each time.
+                let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
+                let has_room =
+                    may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes, room);
+                if has_room || !takes_scraps {
+                    takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
+                } else if may_count_as_limit && need.kind == Kind::Counter {
+                    self.inner.count_counter_as_limit();
+                    counts_as_limit = true;
+                    takes_scraps = false;
+                    tried = 0;
+                } else {
+                    // A load reports what it has left out by itself.
+                    if room != Room::Free {
+                        self.inner.count_refusal(need.kind);
+                    }
+                    return Err(Refusal::MemoryFull);
+                }
+            }
+        })?
     }
 
     /// Runs `attempt` under the lock of the key's shard. If that lacks memory, it does what `room` allows, and retries.
@@ -173,8 +230,8 @@ impl Store {
         room: Room,
         mut attempt: impl FnMut(&mut LockedKey<'_, '_>) -> Result<R, Fail>,
     ) -> Result<R, Refusal> {
-        let hash = self.inner.area.hash(key);
-        self.attempt_for(hash, room, |shard| attempt(&mut LockedKey::new(shard, key, hash))).map_err(Fail::into_refusal)
+        let hash = self.hash(key);
+        self.attempt_for(hash, room, |shard| attempt(&mut LockedKey::new(shard, key, hash)))
     }
 
     /// Like [`Self::run_on`], for a change that a script makes. What it writes gets `kind`.

@@ -47,7 +47,7 @@ use crate::clock::Clock;
 use crate::error::{Refusal, SetupError};
 use crate::metrics::Metrics;
 pub use crate::record::RequestId;
-use crate::record::{Incarnation, KeyState, Share, State, Term};
+use crate::record::{Incarnation, Key, KeyState, Share, State, Term};
 use crate::segment::Segment;
 use crate::segment::annex::Annex;
 use crate::segment::listed_locks::ListedLocks;
@@ -224,12 +224,6 @@ pub(crate) enum Fail {
     Handled,
 }
 
-impl Fail {
-    fn into_refusal(self) -> Refusal {
-        if let Self::Refused(refusal) = self { refusal } else { Refusal::MemoryFull }
-    }
-}
-
 pub(crate) struct StoreCore {
     area: Area,
     clock: Clock,
@@ -242,7 +236,7 @@ pub(crate) struct StoreCore {
     streams_seen: [AtomicU32; 64],
 }
 
-/// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own, because `call` passes
+/// A handle on the store of a segment. Cheap to clone. A process that runs a node opens its own, because `call_at` passes
 /// request ids to `drain` through process memory.
 #[derive(Clone)]
 pub struct Store {
@@ -253,10 +247,7 @@ impl Store {
     /// Opens the store of `segment`, initialising it on first use. Panics only if the kernel refuses locks; see
     /// [`Store::try_open`].
     pub fn open(segment: Arc<Segment>, clock: Clock, options: StoreOptions) -> Self {
-        match Self::try_open(segment, clock, options) {
-            Ok(store) => store,
-            Err(error) => panic!("{error}"),
-        }
+        Self::try_open(segment, clock, options).unwrap_or_else(|error| panic!("{error}"))
     }
 
     /// Opens the store of `segment`. Errors: the kernel refuses locks, or another process is paused during the set-up.
@@ -265,32 +256,18 @@ impl Store {
             area: Area::open(segment)?,
             clock,
             options,
-            applied: std::array::from_fn(|_| Mutex::new(Vec::new())),
-            drain: Mutex::new(copies::drain::DrainPass::default()),
+            applied: std::array::from_fn(|_| Mutex::default()),
+            drain: Mutex::default(),
             replaced: Mutex::default(),
             streams_seen: std::array::from_fn(|_| AtomicU32::new(0)),
         };
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Holds the lock of the key's shard, as a paused process may.
-    #[cfg(feature = "testing")]
-    pub fn hold(&self, key: crate::record::Key<'_>) -> impl Sized {
-        self.inner.lock(memory::layout::shard_of(self.inner.area.hash(key))).expect("the shard is unlocked")
-    }
-
-    /// Makes the shards of these keys busy for every handle on this mapping, and frees all others. Unlike
-    /// [`Self::hold`], it needs no second thread and takes no time.
-    #[cfg(feature = "testing")]
-    pub fn pause_in<'a>(&self, keys: impl IntoIterator<Item = crate::record::Key<'a>>) {
-        let shards = keys.into_iter().map(|key| 1 << memory::layout::shard_of(self.inner.area.hash(key)));
-        self.segment().paused_shards.store(shards.fold(0, |all, one| all | one), std::sync::atomic::Ordering::Relaxed);
-    }
-
-    /// Holds the lock of one of the eight heaps, as a paused process may.
-    #[cfg(feature = "testing")]
-    pub fn hold_heap(&self, index: usize) -> impl Sized {
-        self.inner.area.global().heaps[index].lock.mutex.try_lock().expect("the heap is unlocked")
+    /// See [`Area::hash`].
+    #[inline(always)]
+    fn hash(&self, key: Key<'_>) -> u64 {
+        self.inner.area.hash(key)
     }
 
     /// The segment.
@@ -301,12 +278,12 @@ impl Store {
 
     /// The locks that this host's processes have taken by direct calls.
     pub fn listed_locks(&self) -> ListedLocks<'_> {
-        self.inner.area.listed_locks()
+        ListedLocks { tags: &self.inner.area.lock_tags, cells: &self.inner.area.lock_cells }
     }
 
     /// The long messages of this host's processes to their node.
     pub fn long_mail(&self) -> LongMail<'_> {
-        self.inner.area.long_mail()
+        LongMail(&self.inner.area.long_letters)
     }
 
     /// The clock.
@@ -354,5 +331,25 @@ impl Store {
     #[inline]
     pub fn holds_lease(&self) -> bool {
         self.table().holds_lease(self.now_ms())
+    }
+}
+
+#[cfg(feature = "testing")]
+impl Store {
+    /// Holds the lock of the key's shard, as a paused process may.
+    pub fn hold(&self, key: Key<'_>) -> impl Sized {
+        self.inner.lock(memory::layout::shard_of(self.hash(key))).expect("the shard is unlocked")
+    }
+
+    /// Makes the shards of these keys busy for every handle on this mapping, and frees all others. Unlike
+    /// [`Self::hold`], it needs no second thread and takes no time.
+    pub fn pause_in<'a>(&self, keys: impl IntoIterator<Item = Key<'a>>) {
+        let shards = keys.into_iter().map(|key| 1 << memory::layout::shard_of(self.hash(key)));
+        self.segment().paused_shards.store(shards.fold(0, |all, one| all | one), std::sync::atomic::Ordering::Relaxed);
+    }
+
+    /// Holds the lock of one of the eight heaps, as a paused process may.
+    pub fn hold_heap(&self, index: usize) -> impl Sized {
+        self.inner.area.global().heaps[index].lock.mutex.try_lock().expect("the heap is unlocked")
     }
 }

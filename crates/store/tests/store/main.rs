@@ -2,6 +2,7 @@
 
 mod buffer;
 mod busy;
+mod damage;
 mod expiry;
 mod figures;
 mod floods;
@@ -19,6 +20,7 @@ mod rules_in_full_memory;
 mod seeded;
 mod several_rules;
 mod shares;
+mod shorthands;
 #[path = "../../../../tests/support/size.rs"]
 mod size;
 mod snapshot;

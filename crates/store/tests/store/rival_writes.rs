@@ -7,6 +7,8 @@ use kv_store::clock::Clock;
 use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Stamp, Term};
 use kv_store::store::{Inherited, Joined, Op, Replayed, Store, StoreOptions, WriteRole, counter_value, text_of};
 
+use crate::shorthands::Shorthands;
+
 const KEY: Key<'static> = Key { namespace: b"", name: b"report" };
 const SESSION: Key<'static> = Key { namespace: b"", name: b"session:{anne}" };
 const TERM: Term = Term::with_count(1);
@@ -172,7 +174,7 @@ fn a_caller_remembers_the_counter_of_an_unanswered_increment_beside_a_raised_tom
     owner.del(KEY, OWNER).unwrap();
     caller.apply_copy(&whole(&owner, KEY), true);
     let stamp = next_call(&caller, &owner);
-    caller.expect_counter(KEY, (None, None), (stamp, stamp));
+    caller.expect_counter(KEY, None, None, stamp, stamp);
 
     owner.adopt_as_owner(KEY, Term::with_count(18), true);
     caller.apply_copy(&whole(&owner, KEY), true);
@@ -327,7 +329,7 @@ fn a_woken_owner_keeps_no_key_that_a_late_handoff_has_begun() {
         caller.segment().hlc_observe(inherited.heard_at, caller.clock());
         if is_counter {
             let stamp = next_call(&caller, &woken);
-            caller.expect_counter(KEY, (None, None), (stamp, stamp));
+            caller.expect_counter(KEY, None, None, stamp, stamp);
             caller.incr(KEY, 4, None, WriteRole::Degraded).unwrap();
             woken.merge_handoff(&whole(&caller, KEY), term);
         } else {

@@ -228,7 +228,7 @@ impl Locked<'_> {
     /// Passes the entry to `each`, unless it has expired without a trace. Returns the length of its value.
     fn export(&self, at: u32, times: (u64, Stamp), key: &mut Vec<u8>, each: &mut dyn FnMut(&SavedEntry<'_>)) -> usize {
         let mut item = self.load(at);
-        let namespace_len = self.area.read_key(at, key);
+        let key = self.area.read_key(at, key);
         let is_owed = self.is_owed(at);
         if is_owed {
             item.expires_at = u64::MAX;
@@ -239,11 +239,8 @@ impl Locked<'_> {
             item.flags |= Meta::PENDING;
         }
         let shortened = self.area.checked_entry(at).shape().has(Shape::SHORTENED) && self.inner.options.clustered;
-        let (namespace, name) = key.split_at(namespace_len);
         let bytes = self.load_bytes(at, &item);
-        if let Some(entry) =
-            SavedEntry::of(self.inner.origin(), Key { namespace, name }, item, &bytes, shortened, times)
-        {
+        if let Some(entry) = SavedEntry::of(self.inner.origin(), key, item, &bytes, shortened, times) {
             each(&SavedEntry { ttl_ms: if is_owed { Some(0) } else { entry.ttl_ms }, ..entry });
         }
         bytes.len()

@@ -5,8 +5,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use super::buckets::Buckets;
-use super::layout::Meta;
-use super::prefix::{Lifetime, Prefix, Sampled, flooding, largest};
+use super::prefix::{Lifetime, Prefix, Sampled, flooding, narrow};
 use super::shard::Locked;
 use crate::kind::Kind;
 use crate::record::{Key, KeyBuf};
@@ -25,43 +24,39 @@ const SPARED_CACHE_PARTS: u64 = 4;
 /// Counts of a single hit decide which rule gives way while they have more than one part in this many of the limits.
 const ONE_HIT_PARTS: usize = 8;
 
-/// The entries that eviction spares.
-#[derive(Clone, Copy)]
-pub(crate) struct Spared {
-    /// Only those without a TTL.
-    only_endless: bool,
-    /// All but those with this prefix.
-    flood: Option<Prefix>,
-}
+/// The entries that eviction spares, as the word that all processes share.
+#[derive(Clone, Copy, Default, PartialEq)]
+pub(crate) struct Spared(u64);
 
 impl Spared {
-    const IS_SOME: u64 = 1 << 63;
-    const ONLY_ENDLESS: u64 = 1 << 62;
+    pub const NONE: Self = Self(0);
+    const ALL: Self = Self(1 << 63);
+    /// Only the entries without a TTL.
+    const ENDLESS: Self = Self(0b11 << 62);
+    /// The low bits have a prefix that is not spared.
     const HAS_FLOOD: u64 = 1 << 61;
 
-    fn to_bits(self) -> u64 {
-        let flood = self.flood.map_or(0, |flood| flood.to_bits() | Self::HAS_FLOOD);
-        Self::IS_SOME | flood | if self.only_endless { Self::ONLY_ENDLESS } else { 0 }
-    }
-
-    fn from_bits(bits: u64) -> Option<Self> {
-        let flood = (bits & Self::HAS_FLOOD != 0).then(|| Prefix::from_bits(bits));
-        (bits & Self::IS_SOME != 0).then_some(Self { only_endless: bits & Self::ONLY_ENDLESS != 0, flood })
+    fn without(self, flood: Prefix) -> Self {
+        Self(self.0 | Self::HAS_FLOOD | flood.to_bits())
     }
 
     pub fn has<'k>(self, lifetime: Lifetime, key: impl FnOnce() -> Key<'k>) -> bool {
-        (!self.only_endless || lifetime == Lifetime::ENDLESS)
-            && self.flood.is_none_or(|flood| !flood.covers(key(), lifetime))
+        let is_flood = || self.0 & Self::HAS_FLOOD != 0 && Prefix::from_bits(self.0).covers(key(), lifetime);
+        match Self(self.0 & Self::ENDLESS.0) {
+            Self::ALL => !is_flood(),
+            Self::ENDLESS => lifetime == Lifetime::ENDLESS && !is_flood(),
+            _ => false,
+        }
     }
 }
 
 /// The rule that loses counts: the one with most counts of a single hit if those are many, and otherwise the largest.
-fn rule_giving_way(mut sample: Vec<Sampled>) -> Option<Prefix> {
+fn rule_giving_way(sample: &[Sampled]) -> Option<Prefix> {
     let one_hit_bytes: usize = sample.iter().filter(|it| it.has_one_hit).map(|it| it.bytes).sum();
-    if one_hit_bytes * ONE_HIT_PARTS > sample.iter().map(|it| it.bytes).sum() {
-        sample.retain(|it| it.has_one_hit);
-    }
-    largest(&sample)
+    let are_many = one_hit_bytes * ONE_HIT_PARTS > sample.iter().map(|it| it.bytes).sum();
+    // Their age does not matter, so none counts as young.
+    let deciding = sample.iter().filter(|it| it.has_one_hit || !are_many).map(|it| (it, 0));
+    Some(narrow(deciding.collect())?.0)
 }
 
 impl Locked<'_> {
@@ -81,7 +76,7 @@ impl Locked<'_> {
     fn sampled(&self, reference: u32) -> Sampled {
         let entry = self.entry(reference);
         // A counter shows its hits on every host. Only its writer knows those of another limit.
-        let are_hits_known = entry.meta().has(Meta::COUNTER) || entry.incarnation().origin == self.inner.origin();
+        let are_hits_known = entry.meta().is_counter() || entry.incarnation().origin == self.inner.origin();
         Sampled {
             key: KeyBuf::new(self.key_of(reference, &mut Vec::new()).0),
             lifetime: self.lifetime_of(reference),
@@ -93,10 +88,10 @@ impl Locked<'_> {
 }
 
 impl StoreCore {
-    /// The entries of `kind` that the next eviction spares, if any. The caller holds no lock.
-    pub(super) fn spared(&self, kind: Kind) -> Option<Spared> {
+    /// The entries of `kind` that the next eviction spares. The caller holds no lock.
+    pub(super) fn spared(&self, kind: Kind) -> Spared {
         if !kind.is_cached() && !matches!(kind, Kind::Marker | Kind::Limit) {
-            return None;
+            return Spared::NONE;
         }
         let tally = self.area.tally(kind);
         let now_ms = self.clock.now_ms();
@@ -105,7 +100,7 @@ impl StoreCore {
             self.census(kind);
             tally.census_due_ms.store(now_ms + VALID_MS, Relaxed);
         }
-        Spared::from_bits(tally.spared.load(Relaxed))
+        Spared(tally.spared.load(Relaxed))
     }
 
     /// The flood of the last census has no entry left.
@@ -118,20 +113,20 @@ impl StoreCore {
         let [entries, _] = self.usage_where(|other| other == kind);
         let sample = self.sample_keys(kind);
         let spared = self.spared_by(sample.clone(), kind, entries);
-        let is_exposed = |it: &&Sampled| spared.is_none_or(|spared| !spared.has(it.lifetime, || it.key.as_key()));
+        let is_exposed = |it: &&Sampled| !spared.has(it.lifetime, || it.key.as_key());
         let exposed =
             entries.saturating_mul(sample.iter().filter(is_exposed).count() as u64) / sample.len().max(1) as u64;
         let tally = self.area.tally(kind);
-        tally.spared.store(spared.map_or(0, Spared::to_bits), Relaxed);
+        tally.spared.store(spared.0, Relaxed);
         tally.census_in.store(VALID_EVICTIONS.min(exposed / VALID_PARTS), Relaxed);
     }
 
-    fn spared_by(&self, mut sample: Vec<Sampled>, kind: Kind, entries: u64) -> Option<Spared> {
+    fn spared_by(&self, mut sample: Vec<Sampled>, kind: Kind, entries: u64) -> Spared {
         if kind == Kind::Limit {
-            return Some(Spared { only_endless: false, flood: Some(rule_giving_way(sample)?) });
+            return rule_giving_way(&sample).map_or(Spared::NONE, |rule| Spared::ALL.without(rule));
         }
         if kind != Kind::Cache {
-            return Some(Spared { only_endless: false, flood: flooding(&sample).map(|(prefix, _)| prefix) });
+            return flooding(&sample).map_or(Spared::ALL, |(flood, _)| Spared::ALL.without(flood));
         }
         let sampled = sample.len().max(1) as u64;
         let bytes_max = self.bytes_of(kind).max(2 * self.reserve_of(kind)) / SPARED_CACHE_PARTS;
@@ -141,9 +136,10 @@ impl StoreCore {
                 sample.iter().filter(|it| spared.has(it.lifetime, || it.key.as_key())).map(|it| it.bytes).sum();
             (bytes as u64).saturating_mul(entries) / sampled <= bytes_max
         };
-        let endless = Spared { only_endless: true, flood: None };
-        let without_flood = || Some(Spared { flood: Some(flooding(&sample)?.0), ..endless });
-        Some(endless).filter(are_few).or_else(|| without_flood().filter(are_few))
+        if are_few(&Spared::ENDLESS) {
+            return Spared::ENDLESS;
+        }
+        flooding(&sample).map(|(flood, _)| Spared::ENDLESS.without(flood)).filter(are_few).unwrap_or(Spared::NONE)
     }
 
     /// The keys of `kind` that its hand meets next.
@@ -155,7 +151,7 @@ impl StoreCore {
         let mut sample = Vec::new();
         for bucket in from(start).chain(from(0).take_while(|bucket| *bucket < start)).take(BUCKETS_MAX) {
             let Ok(locked) = self.lock_if(area.shard_of_bucket(bucket), false) else { continue };
-            let of_kind = locked.entries_of(bucket).filter(|at| area.checked_entry(*at).meta().kind() == kind);
+            let of_kind = locked.entries_of(bucket).filter(|at| locked.entry(*at).meta().kind() == kind);
             sample.extend(of_kind.map(|at| locked.sampled(at)));
             if sample.len() >= KEYS {
                 break;

@@ -12,9 +12,9 @@ use super::room::{Need, Room};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
-use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Row, Rows, Shares, Stamp, State};
+use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Lane, Row, Rows, Shares, Stamp, State};
 use crate::segment::table::NodeState;
-use crate::store::{Fail, RequestId};
+use crate::store::{Fail, LockedKey, RequestId};
 
 /// An expiry that moves earlier by at most this much is not shortened: it is the same one, reported by another host.
 const SHORTER_MS: u64 = 100;
@@ -24,22 +24,13 @@ const IN_PLACE_MAX: usize = 8;
 /// The memory of an entry that is about to be saved.
 struct Parts {
     reference: u32,
-    /// Without the expiry, and without the flags that follow from the item.
+    /// The save replaces its expiry, and the flags that follow from the item.
     shape: Shape,
     chain: u32,
     /// The number of records at the start of the chain.
     records: usize,
     /// The value of a counter or tombstone without an open share.
     value: i64,
-}
-
-impl Parts {
-    /// The parts of `entry` as they are.
-    fn kept(reference: u32, entry: EntryRef<'_>) -> Self {
-        let shape = Shape(entry.shape().fixed().0 | entry.shape().0 & ROOM_FLAGS);
-        let (value, _) = entry.halves();
-        Self { reference, shape, chain: entry.chain(), records: shares_before(value), value }
-    }
 }
 
 /// The size of an entry's own block.
@@ -49,9 +40,7 @@ pub(crate) fn entry_granules(shape: Shape) -> usize {
 }
 
 fn encode(records: &[Row]) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(records.len() * Row::LEN);
-    records.iter().flat_map(|row| row.to_words()).for_each(|word| bytes.extend_from_slice(&word.to_le_bytes()));
-    bytes
+    records.iter().flat_map(|row| row.to_words()).flat_map(u64::to_le_bytes).collect()
 }
 
 /// How many shares lie before the bytes of an entry whose pair has this value.
@@ -68,8 +57,8 @@ pub(crate) fn is_moderate(amount: i128) -> bool {
 impl<'a> EntryRef<'a> {
     /// Whether it is a counter with more than the share that fits into it.
     pub fn may_have_several_shares(self) -> bool {
-        let has_two = self.meta().has(Meta::OWN) && self.shape().has(Shape::FIRST_SHARE);
-        self.meta().has(Meta::LIVE | Meta::COUNTER) && (self.chain() != 0 || has_two)
+        let has_two = self.meta().has_own() && self.shape().has(Shape::FIRST_SHARE);
+        self.meta().is_counter() && (self.chain() != 0 || has_two)
     }
 
     /// The last two words of an entry with [`Shape::SHARE_ROOM`].
@@ -115,14 +104,12 @@ impl Locked<'_> {
 
     /// Whether the key has an entry that is no tombstone.
     pub fn has_live(&self, key: Key<'_>) -> bool {
-        self.find(key, self.area.hash(key)).is_some_and(|at| self.entry(at).meta().has(Meta::LIVE))
+        self.find(key, self.area.hash(key)).is_some_and(|at| self.entry(at).meta().is_live())
     }
 
     /// Reads an entry's key into `bytes`. Returns the key and its hash.
     pub fn key_of<'b>(&self, reference: u32, bytes: &'b mut Vec<u8>) -> (Key<'b>, u64) {
-        let namespace_len = self.area.read_key(reference, bytes);
-        let (namespace, name) = bytes.split_at(namespace_len);
-        let key = Key { namespace, name };
+        let key = self.area.read_key(reference, bytes);
         let hash = self.area.hash(key);
         self.area.expect(shard_of(hash) == self.index, "a key of another shard");
         (key, hash)
@@ -133,9 +120,9 @@ impl Locked<'_> {
         let entry = self.entry(reference);
         let (value, meta) = unpair(entry.pair.load(Ordering::Acquire));
         let shape = entry.shape();
-        let (form, records) = if !meta.has(Meta::LIVE) {
+        let (form, records) = if !meta.is_live() {
             (Form::Tombstone, SHARES_MAX)
-        } else if meta.has(Meta::COUNTER) {
+        } else if meta.is_counter() {
             (Form::Counter, SHARES_MAX)
         } else {
             let form = if meta.is_placeholder() { Form::Placeholder } else { Form::Bytes };
@@ -144,9 +131,9 @@ impl Locked<'_> {
         self.area.expect(records <= SHARES_MAX, "an entry with too many shares");
         let incarnation = entry.incarnation();
         let me = self.inner.origin();
-        let own = meta.has(Meta::OWN).then_some(value);
+        let own = meta.has_own().then_some(value);
         let (diverged, shares) = match entry.only_share(me, own) {
-            Some(share) => (Diverged::new(Stamp::NONE, 0, false), Shares::only(share)),
+            Some(share) => (Diverged::default(), Shares::only(share)),
             None => read_rows(self.load_rows(entry, records), incarnation, me, own),
         };
         let mut item = Item {
@@ -154,7 +141,7 @@ impl Locked<'_> {
             kind: meta.kind(),
             uses: meta.uses(),
             flags: meta.0 & (Meta::DIRTY | Meta::PENDING),
-            diverged: shape.has(Shape::DIVERGED).then_some(diverged),
+            diverged: shape.is_diverged().then_some(diverged),
             expires_at: shape.expires_at(),
             incarnation,
             stamp: entry.stamp(),
@@ -170,12 +157,11 @@ impl Locked<'_> {
 
     /// The rows of an entry's room, and at most `count` of its chain.
     fn load_rows(&self, entry: EntryRef<'_>, count: usize) -> Rows {
-        let mut rows = Rows::new();
-        if entry.chain() != 0 && count != 0 {
-            let mut bytes = Vec::new();
+        let mut bytes = Vec::new();
+        if count != 0 {
             self.area.read_chain(entry.chain(), count * Row::LEN, &mut bytes);
-            rows.extend(decode_rows(&bytes, count));
         }
+        let mut rows: Rows = decode_rows(&bytes, count).collect();
         if let Some(share) = entry.inline_share(self.inner.origin(), &rows) {
             rows.insert(0, Row::of_share(&share));
             rows.extend(Row::of_epoch(share.incarnation, share.epoch));
@@ -203,15 +189,6 @@ impl Locked<'_> {
         self.area.expect(bytes.len() == all, "a value of another length");
         bytes.drain(..skip);
         bytes
-    }
-
-    /// The content to save for an entry whose value stays and whose records have changed.
-    pub fn content_of<'a>(&self, reference: u32, item: &Item, bytes: &'a mut Vec<u8>) -> Content<'a> {
-        if !matches!(item.form, Form::Bytes(_)) {
-            return Content::Shares;
-        }
-        *bytes = self.load_bytes(reference, item);
-        Content::Bytes(bytes)
     }
 
     /// Writes `item` to the entry `at`, or to a new entry. The same transaction records the request id, if any. On an
@@ -245,10 +222,10 @@ impl Locked<'_> {
         if let Some(request) = request {
             self.put_request(request).inspect_err(|_| self.abort())?;
         }
-        let shape = Shape(shape.0 | item.expires_at.min(Shape::EXPIRES_AT_MAX))
+        let shape = Shape(shape.0 & !Shape::EXPIRES_AT_MAX | item.expires_at.min(Shape::EXPIRES_AT_MAX))
             .with(Shape::DIVERGED, item.diverged.is_some())
             .with(Shape::SHORTENED, self.shortens(old.map(EntryRef::shape), item));
-        let next = old.map_or_else(|| area.first_of(bucket), |old| old.next());
+        let next = old.map_or_else(|| area.first_of(bucket), EntryRef::next);
         let Incarnation { stamp: began, origin } = item.incarnation;
         let words = [join(next, chain), began.to_bits(), origin, item.stamp.to_bits(), item.term.to_word(), shape.0];
         for (cell, word) in area.checked_entry(reference).words[LINKS..].iter().zip(words) {
@@ -271,30 +248,34 @@ impl Locked<'_> {
         if chain != old_chain {
             self.put(self.unlinked(Part::Content), old_chain.into());
         }
-        let mut usage = [None; 2];
-        if chain != old_chain || old_kind != Some(kind) {
-            let size = self.size_of(reference);
-            let new_size = if at.is_some() { size + area.chain_size(chain) - area.chain_size(old_chain) } else { size };
-            usage = [old_kind.map(|kind| (kind, size)), Some((kind, new_size))];
-        }
-        let was_pending = old_meta.is_some_and(|meta| meta.has(Meta::PENDING));
-        let stays_pending = was_pending && area.incarnation(reference) == item.incarnation;
+        // An old entry has its former size until the commit. A new one has its chain already.
+        let is_resized = at.is_some() && chain != old_chain;
+        let growth = if is_resized { area.chain_size(chain) as i64 - area.chain_size(old_chain) as i64 } else { 0 };
+        let former_kind = old_kind.filter(|old| *old != kind);
         if old_kind != Some(kind) {
+            let size = self.size_of(reference) as i64;
+            former_kind.inspect(|former| self.put_usage(*former, -1, -size));
+            self.put_usage(kind, 1, size + growth);
             [Buckets::Used, Buckets::of(kind)].into_iter().for_each(|set| area.buckets(set).insert(bucket));
+        } else if growth != 0 {
+            self.put_usage(kind, 0, growth);
         }
-        if matches!(item.form, Form::Placeholder(_)) {
+        let was_pending = old_meta.is_some_and(Meta::is_pending);
+        let stays_pending = was_pending && self.entry(reference).incarnation() == item.incarnation;
+        if item.is_placeholder() {
             area.buckets(Buckets::Placeholders).insert(bucket);
         }
         self.inner.hint(bucket, meta);
-        let has_new_share = chain != old_chain || old_meta.is_some_and(|old| !old.has(Meta::OWN));
+        let has_new_share = chain != old_chain || old_meta.is_some_and(|old| !old.has_own());
         if has_new_share && item.shares.list.len() > 1 && area.table().holds(key.slot()) {
             area.annex().unfolded.store(1, Ordering::Relaxed);
         }
-        self.finish_with_usage(bucket, usage);
+        self.finish();
+        former_kind.inspect(|former| self.tidy_bucket(bucket, *former));
         self.wake_later(key, hash);
-        self.inner.follow_batch(key, kind, item.form.len().is_some(), item.stamp);
-        self.inner.count_pending(was_pending, meta.has(Meta::PENDING));
-        if meta.has(Meta::PENDING) && !stays_pending {
+        self.inner.follow_batch(key, kind, item.is_byte_value(), item.stamp);
+        self.inner.count_pending(was_pending, meta.is_pending());
+        if meta.is_pending() && !stays_pending {
             self.inner.count_degraded(key);
         }
         if let Some(request) = request {
@@ -302,31 +283,6 @@ impl Locked<'_> {
         }
         self.free_unlinked();
         Ok(reference)
-    }
-
-    /// Adds the id of `request` to the transaction. Errors: Busy; Handled if the id was used before.
-    fn put_request(&mut self, request: RequestId) -> Result<(), Fail> {
-        self.take_ids_lock()?;
-        self.mark_applied(request).then_some(()).ok_or(Fail::Handled)
-    }
-
-    /// Saves a new `total` of the pinned counter, whose `meta` [has one](Meta::has_total), and the id of the
-    /// `request` that has counted it. On an error nothing changes.
-    pub fn save_total(
-        &mut self,
-        (key, hash, reference): (Key<'_>, u64, u32),
-        (total, meta): (i64, Meta),
-        request: RequestId,
-    ) -> Result<(), Fail> {
-        self.put_request(request).inspect_err(|_| self.abort())?;
-        let flags = Meta::LIVE | Meta::COUNTER | self.inner.flags(Meta::OWN | Meta::DIRTY | meta.0 & Meta::PENDING);
-        let meta = Meta::new(flags, meta.kind(), meta.uses() | 1, hash, self.next_revision());
-        self.put_pair(reference, total, meta);
-        self.inner.hint(self.area.bucket_of(hash), meta);
-        self.finish();
-        self.wake_later(key, hash);
-        self.inner.applied[self.index].lock().push((request.stream, request.id));
-        Ok(())
     }
 
     /// Allocates what the entry `at` or a new entry lacks for `item`, and adds the writes of records that stay in place.
@@ -340,10 +296,16 @@ impl Locked<'_> {
     ) -> Result<Parts, Fail> {
         let old = at.map(|reference| self.entry(reference));
         if let (Content::Keep, Some(reference), Some(old)) = (content, at, old) {
-            return Ok(Parts::kept(reference, old));
+            let (value, _) = old.halves();
+            return Ok(Parts {
+                reference,
+                shape: old.shape(),
+                chain: old.chain(),
+                records: shares_before(value),
+                value,
+            });
         }
-        let mut records =
-            if matches!(content, Content::Drop) { Rows::new() } else { item.rows(key, self.inner.origin()) };
+        let mut records = if content == Content::Drop { Rows::new() } else { item.rows(key, self.inner.origin()) };
         if records.len() > SHARES_MAX {
             return Err(Fail::Refused(Refusal::MemoryFull));
         }
@@ -352,8 +314,8 @@ impl Locked<'_> {
         let has_room = has_closed || item.is_counter() && self.inner.options.clustered;
         // A limit keeps its window there.
         let has_room = has_room || kind == Kind::Limit && key.is_limit();
-        let key_shape = Shape::of_key(key.namespace.len() + key.name.len(), key.namespace.len());
-        let shape = old.map_or(key_shape.with(Shape::SHARE_ROOM, has_room), |old| old.shape().fixed());
+        let shape =
+            old.map_or(Shape::of_key(key).with(Shape::SHARE_ROOM, has_room), |old| old.shape().with(ROOM_FLAGS, false));
         let bytes = if let Content::Bytes(bytes) = content { bytes } else { &[] };
         let size = entry_granules(shape) * GRANULE + bytes.len();
         let same = at.filter(|at| self.entry(*at).meta().kind() == kind);
@@ -366,8 +328,7 @@ impl Locked<'_> {
             Some(at) => size.saturating_sub(self.size_of(at)),
         };
         let inner = self.inner;
-        let is_change =
-            || old.is_some_and(|old| old.meta().has(Meta::LIVE) && !old.shape().expired(|| inner.clock.now_ms()));
+        let is_change = || old.is_some_and(|old| old.meta().is_live() && !old.shape().expired(|| inner.clock.now_ms()));
         let may_grow = || match () {
             () if is_batch => inner.batches_may_grow(growth),
             () if is_change() => inner.may_grow_by_change(kind, growth),
@@ -385,10 +346,10 @@ impl Locked<'_> {
             Some(reference) => (reference, shape),
             None => self.build_head(key, shape).ok_or_else(|| need(size))?,
         };
-        let uses_room = shape.has(Shape::SHARE_ROOM) && item.form.len().is_none();
+        let uses_room = shape.has(Shape::SHARE_ROOM) && !item.is_byte_value();
         let inline = if uses_room { Inline::take(&mut records, key, item) } else { None };
         let chain = match old.map(EntryRef::chain) {
-            Some(chain) if matches!(content, Content::Shares) && self.put_records(chain, &records) => chain,
+            Some(chain) if content == Content::Shares && self.put_records(chain, &records) => chain,
             _ => self.build(Part::Content, &encode(&records), bytes).map_err(need)?,
         };
         let mut parts = Parts { reference, shape, chain, records: records.len(), value: 0 };
@@ -413,7 +374,7 @@ impl Locked<'_> {
             let chain = self.build(Part::Key, &[], &[key.namespace, key.name].concat()).ok()?;
             self.area.word(reference, KEY).store(chain.into(), Ordering::Relaxed);
         } else {
-            self.area.write_key(reference, key);
+            self.entry(reference).write_key(key);
         }
         Some((reference, shape))
     }
@@ -423,25 +384,13 @@ impl Locked<'_> {
         self.put(cell, cell.load(Ordering::Relaxed) & !(0xffff_ffff << shift) | u64::from(reference) << shift);
     }
 
-    /// Finishes the transaction of an entry of `bucket`, which changes from one kind and size to another.
-    fn finish_with_usage(&mut self, bucket: usize, [from, to]: [Option<(Kind, usize)>; 2]) {
-        let changes = || [(from, -1), (to, 1)].into_iter().filter_map(|(usage, sign)| Some((usage?, sign)));
-        for ((kind, size), sign) in changes() {
-            for (cell, amount) in self.shard.usage(kind).iter().zip([1, size as i64]) {
-                self.put(cell, self.get(cell).wrapping_add_signed(sign * amount));
-            }
+    /// Adds a change of the entries and bytes of `kind` to a transaction that can no longer fail. The sum of all shards
+    /// changes at once: if this process is killed before the commit, the sweep corrects it.
+    fn put_usage(&mut self, kind: Kind, entries: i64, bytes: i64) {
+        for (cell, amount) in self.shard.usage(kind).iter().zip([entries, bytes]) {
+            self.put(cell, self.get(cell).wrapping_add_signed(amount));
         }
-        self.finish();
-        if from != to {
-            for ((kind, size), sign) in changes() {
-                self.area.tally(kind).bytes.fetch_add((sign * size as i64) as u64, Ordering::Relaxed);
-            }
-        }
-        if let Some((kind, _)) = from
-            && to.is_none_or(|(new_kind, _)| new_kind != kind)
-        {
-            self.tidy_bucket(bucket, kind);
-        }
+        self.area.tally(kind).bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Adds the writes that turn `chain` into `records`, if it is one short piece of their length. That saves two
@@ -486,22 +435,22 @@ impl Locked<'_> {
     /// The flags of the meta, and the value if the entry has an open share. That is a counter's total, so that increments
     /// need no lock, unless the share could then overflow unnoticed.
     fn flags_and_value(&self, item: &Item, content: Content<'_>) -> (u64, Option<i64>) {
-        let own = item.shares.open_share().map(|it| it.amount).filter(|_| !matches!(content, Content::Drop));
-        let flags = self.inner.flags(item.flags) | if own.is_some() { Meta::OWN } else { 0 };
-        match item.form {
-            Form::Tombstone => (flags, own),
-            Form::Bytes(_) | Form::Placeholder(_) => {
-                let pending = if item.diverged.is_some() { 0 } else { Meta::PENDING };
-                let placeholder = if matches!(item.form, Form::Placeholder(_)) { Meta::PLACEHOLDER } else { 0 };
-                (flags & !(Meta::OWN | pending) | Meta::LIVE | placeholder, None)
-            }
+        let own = item.shares.open_share().map(|it| it.amount).filter(|_| content != Content::Drop);
+        let (form, value) = match item.form {
+            Form::Tombstone => (0, own),
+            Form::Bytes(_) => (Meta::LIVE, None),
+            Form::Placeholder(_) => (Meta::LIVE | Meta::PLACEHOLDER, None),
             Form::Counter
                 if own.is_some_and(|own| is_moderate(own.into()) && is_moderate(item.sum() - i128::from(own))) =>
             {
-                (flags | Meta::LIVE | Meta::COUNTER, Some(item.total()))
+                (Meta::LIVE | Meta::COUNTER, Some(item.total()))
             }
-            Form::Counter => (flags | Meta::LIVE | Meta::COUNTER | Meta::SHARES, own),
-        }
+            Form::Counter => (Meta::LIVE | Meta::COUNTER | Meta::SHARES, own),
+        };
+        // Only a diverged write makes a byte value pending.
+        let flags =
+            if item.is_byte_value() && item.diverged.is_none() { item.flags & !Meta::PENDING } else { item.flags };
+        (form | self.inner.flags(flags) | if value.is_some() { Meta::OWN } else { 0 }, value)
     }
 
     /// Frees an entry and its chains. The current transaction must be empty.
@@ -523,44 +472,66 @@ impl Locked<'_> {
         self.put_pair(reference, header_of_block(entry_granules(entry.shape())) as i64, Meta(0));
         let parts = [(Part::Entry, reference), (Part::Key, entry.key_chain()), (Part::Content, entry.chain())];
         parts.into_iter().for_each(|(part, chain)| self.put(self.unlinked(part), chain.into()));
-        self.finish_with_usage(bucket, [Some((meta.kind(), self.size_of(reference))), None]);
+        self.put_usage(meta.kind(), -1, -(self.size_of(reference) as i64));
+        self.finish();
+        self.tidy_bucket(bucket, meta.kind());
         self.wake_later(key, hash);
         if !self.inner.options.clustered {
             self.inner.follow_batch(key, Kind::Tombstone, false, Stamp::from_bits(u64::MAX));
         }
-        self.inner.count_pending(meta.has(Meta::PENDING), false);
+        self.inner.count_pending(meta.is_pending(), false);
         self.free_unlinked();
     }
 
-    /// The entry's state for another host. The open share is read now. `None`: expired.
-    pub fn state_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<State> {
-        self.state_with(reference, item, now_ms, true)
-    }
-
-    /// Like [`Self::state_of`], but without `whole` a byte value becomes a placeholder.
+    /// The entry's state for another host. The open share is read now. Without `whole` a byte value becomes a
+    /// placeholder. `None`: expired.
     pub fn state_with(&self, reference: u32, item: &Item, now_ms: u64, whole: bool) -> Option<State> {
-        let ttl_ms = match item.form {
-            Form::Tombstone => None,
-            _ if item.expires_at == 0 => None,
-            _ => Some(item.expires_at.checked_sub(now_ms).filter(|left| *left > 0)?),
-        };
+        if item.has_expired(now_ms) {
+            return None;
+        }
+        let ttl_ms = item.ttl_ms(now_ms).filter(|_| !item.is_tombstone());
         let shares = || item.shares.to_send(|| self.inner.hlc());
         let body = match item.form {
             Form::Counter => Body::Counter(shares()),
             Form::Tombstone => Body::Tombstone(shares()),
-            Form::Placeholder(len) => Body::Placeholder { len },
-            Form::Bytes(len) if !whole => Body::Placeholder { len },
-            Form::Bytes(_) => Body::Bytes(self.load_bytes(reference, item).into()),
+            Form::Bytes(_) if whole => Body::Bytes(self.load_bytes(reference, item).into()),
+            Form::Bytes(len) | Form::Placeholder(len) => Body::Placeholder { len },
         };
         let Item { term, stamp, incarnation, diverged, .. } = *item;
-        let kind = Some(item.kind).filter(|kind| *kind != body.usual_kind());
-        let kind = kind.filter(|kind| kind.is_tombstone() == (item.is_tombstone()));
+        let kind =
+            Some(item.kind).filter(|kind| *kind != body.usual_kind() && kind.is_tombstone() == item.is_tombstone());
         Some(State { term, stamp, incarnation, ttl_ms, diverged, kind, body })
     }
 
     /// The entry's key and state for another host.
     pub fn copy_of(&self, reference: u32, item: &Item, now_ms: u64) -> Option<KeyState> {
-        let state = self.state_of(reference, item, now_ms)?;
+        let state = self.state_with(reference, item, now_ms, true)?;
         Some(KeyState { key: self.area.key_buf(reference, &mut Vec::with_capacity(64))?, state })
+    }
+}
+
+impl LockedKey<'_, '_> {
+    /// The short way of another host's increment: it changes what a lock-free one would, and records its id. Returns the
+    /// total. `None`: the full way is needed. Then, and on an error, nothing has changed.
+    pub fn add_to_total(&mut self, by: i64) -> Result<Option<i64>, Fail> {
+        let Self { shard, inner, .. } = self;
+        let request = self.request.filter(|_| inner.lane(self.role) == Lane::Owner);
+        let Some((request, at)) = request.zip(self.at) else { return Ok(None) };
+        let (value, meta) = shard.pin(at);
+        self.opened_ms = shard.now_ms();
+        let has_total = meta.has_total() && !shard.entry(at).shape().expired(|| self.opened_ms);
+        let total = value.checked_add(by).filter(|total| has_total && is_moderate((*total).into()));
+        if let Some(total) = total {
+            shard.put_request(request).inspect_err(|_| shard.abort())?;
+            let flags = Meta::LIVE | Meta::COUNTER | inner.flags(Meta::OWN | Meta::DIRTY | meta.0 & Meta::PENDING);
+            let meta = Meta::new(flags, meta.kind(), meta.uses() | 1, self.hash, shard.next_revision());
+            shard.put_pair(at, total, meta);
+            inner.hint(inner.area.bucket_of(self.hash), meta);
+            shard.finish();
+            shard.wake_later(self.key, self.hash);
+            inner.applied[shard.index].lock().push((request.stream, request.id));
+            self.has_written = true;
+        }
+        Ok(total)
     }
 }

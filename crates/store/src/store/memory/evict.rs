@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use super::buckets::Buckets;
 use super::census::Spared;
-use super::layout::{Meta, Shape};
+use super::layout::Meta;
 use super::shard::Locked;
 use crate::kind::Kind;
 use crate::record::{Key, KeyBuf, SESSION_USER_END, SESSION_USER_NAMED, Stamp, Term};
@@ -31,7 +31,7 @@ const ROUNDS_PER_USE: u64 = 8;
 const COUNT_USES_MAX: u32 = 5;
 
 /// The entries that an eviction may take.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Reach {
     /// Only those that have expired.
     Expired,
@@ -68,7 +68,7 @@ struct Candidate {
 
 #[derive(Default)]
 struct Sample {
-    spared: Option<Spared>,
+    spared: Spared,
     best: Option<Candidate>,
     /// How many entries were spared, and the first of them.
     skipped: usize,
@@ -103,14 +103,14 @@ impl Locked<'_> {
         let entry = self.entry(reference);
         let meta = entry.meta();
         let kind = meta.kind();
-        if reach == Reach::Expired {
+        if reach == Reach::Expired || self.is_session_part(reference, key) {
             return None;
         }
-        if meta.has(Meta::PENDING) || entry.shape().has(Shape::DIVERGED) {
+        if meta.is_pending() || entry.shape().is_diverged() {
             // These wait for an owner. But a long fault must not let them take all memory.
             let has_base = entry.stamp() != Stamp::NONE;
             return match kind {
-                _ if reach == Reach::Own || !kind.is_evictable() || self.is_session_part(reference, key) => None,
+                _ if reach == Reach::Own || !kind.is_evictable() => None,
                 _ if kind == Kind::Limit || !has_base => Some(Eviction::DropCopy),
                 Kind::Cache | Kind::LooseMarker if meta.has_bytes() => Some(Eviction::DeleteDiverged),
                 _ => None,
@@ -119,19 +119,17 @@ impl Locked<'_> {
         if kind.is_tombstone() {
             return (!meta.has(Meta::DIRTY) || kind == Kind::Evicted && reach == Reach::Any).then_some(Eviction::Free);
         }
-        if !kind.is_evictable() && kind != Kind::Marker || self.is_session_part(reference, key) {
+        if !kind.is_evictable() && kind != Kind::Marker {
             return None;
         }
         if !self.inner.options.clustered {
             return Some(Eviction::Free);
         }
-        let namespace_len = self.area.read_key(reference, key);
-        let (namespace, name) = key.split_at(namespace_len);
-        let key = Key { namespace, name };
+        let key = self.area.read_key(reference, key);
         if let Some(term) = self.own_term(key).filter(|term| entry.term() <= *term) {
             return Some(Eviction::Delete(term));
         }
-        match self.area.table().ownership(key.slot()).0 {
+        match self.area.table().owner(key.slot()) {
             // The copy of a marker may be part of the quorum of a lock.
             _ if reach == Reach::Own || kind == Kind::Marker => None,
             Owner::Frozen => None,
@@ -147,7 +145,7 @@ impl Locked<'_> {
     }
 
     fn is_spared(&self, spared: Spared, reference: u32, key: &mut Vec<u8>) -> bool {
-        spared.has(self.lifetime_of(reference), || self.key_of(reference, key).0)
+        spared != Spared::NONE && spared.has(self.lifetime_of(reference), || self.key_of(reference, key).0)
     }
 
     /// The term in which this host owns the key with authority. A provisional owner's tombstone could outrank the
@@ -175,7 +173,7 @@ impl Locked<'_> {
         let of_count = |count: i64| count.max(1).ilog2().min(COUNT_USES_MAX) as u8;
         match meta.kind() {
             // Another host has counted it. The first use of a copy only says that it has arrived twice.
-            Kind::Limit if meta.has(Meta::COUNTER) && !meta.has(Meta::OWN) && meta.uses() <= 1 => {
+            Kind::Limit if meta.is_counter() && !meta.has_own() && meta.uses() <= 1 => {
                 of_count(self.load(reference).total())
             }
             Kind::Limit if meta.has(Meta::COUNTER | Meta::OWN) && meta.uses() != 0 => meta.uses().max(of_count(value)),
@@ -185,28 +183,20 @@ impl Locked<'_> {
                 let lived_ms = entry.stamp().ms_apart(entry.incarnation().stamp);
                 u8::from(lived_ms >= 1_000 && !entry.shape().expired(|| self.now_ms()))
             }
-            _ => u8::from(meta.has(Meta::DIRTY) && !meta.has(Meta::LIVE)),
+            _ => u8::from(meta.has(Meta::DIRTY) && !meta.is_live()),
         }
     }
 
     /// Adds the entries of `kind` in `bucket` to the sample. If one of the bucket's entries has expired, frees it
     /// instead and returns its bytes.
-    fn sample(
-        &mut self,
-        bucket: usize,
-        (kind, reach): (Kind, Reach),
-        ages: bool,
-        sample: &mut Sample,
-    ) -> Option<usize> {
+    fn sample(&mut self, bucket: usize, kind: Kind, reach: Reach, ages: bool, sample: &mut Sample) -> Option<usize> {
         let now_ms = self.now_ms();
         let mut key = Vec::new();
         let passed = sample.passed;
-        // Other rules are no part of the sample: owners compare their shares of the one that gives way.
-        let (other_rules, spared) = if kind == Kind::Limit { (sample.spared, None) } else { (None, sample.spared) };
         for reference in self.entries_of(bucket) {
             let entry = self.entry(reference);
             let meta = entry.meta();
-            if meta.has(Meta::LIVE) && entry.shape().expired(|| now_ms) && !self.stays_for_drain(reference) {
+            if meta.is_live() && entry.shape().expired(|| now_ms) && !self.stays_for_drain(reference) {
                 let before = self.size_of(reference);
                 let is_freed = self.expire_entry(reference);
                 return Some(before.saturating_sub(if is_freed { 0 } else { self.size_of(reference) }));
@@ -215,7 +205,8 @@ impl Locked<'_> {
                 continue;
             }
             sample.passed += 1;
-            if other_rules.is_some_and(|it| self.is_spared(it, reference, &mut key)) {
+            // Other rules are no part of the sample: owners compare their shares of the one that gives way.
+            if kind == Kind::Limit && self.is_spared(sample.spared, reference, &mut key) {
                 sample.skipped += 1;
                 continue;
             }
@@ -230,14 +221,14 @@ impl Locked<'_> {
                 Eviction::DropCopy | Eviction::DeleteDiverged => 2,
             };
             // A key that was made without an owner has no stamp. Its incarnation has a time, unless it is a session.
-            let stamp = Some(entry.stamp()).filter(|stamp| *stamp != Stamp::NONE);
+            let stamp = if entry.stamp() == Stamp::NONE { entry.incarnation().stamp } else { entry.stamp() };
             let goes_last = kind == Kind::Tombstone && self.is_irreplaceable(reference, &mut key);
             let uses = if goes_last { Meta::USES_MAX } else { self.uses_of(reference) };
-            let rank = (uses, harm, stamp.unwrap_or(entry.incarnation().stamp));
+            let rank = (uses, harm, stamp);
             let candidate = Candidate { rank, bucket, reference, meta };
             let is_unused = rank.0 == 0 && harm == 0;
             let is_best = sample.best.is_none_or(|best| rank < best.rank);
-            if (is_unused || is_best) && spared.is_some_and(|it| self.is_spared(it, reference, &mut key)) {
+            if (is_unused || is_best) && kind != Kind::Limit && self.is_spared(sample.spared, reference, &mut key) {
                 sample.skipped += 1;
                 sample.last_resort.get_or_insert(candidate);
                 continue;
@@ -247,7 +238,7 @@ impl Locked<'_> {
                 sample.best = Some(candidate);
             }
             if ages && rank.0 != 0 {
-                self.change_pair(reference, |value, meta| Some((value, meta.with_uses(meta.uses().saturating_sub(1)))));
+                self.change_pair(reference, |_, meta| *meta = meta.with_uses(meta.uses().saturating_sub(1)));
             }
         }
         if sample.passed == passed {
@@ -257,19 +248,15 @@ impl Locked<'_> {
         None
     }
 
-    /// Evicts an entry, if that is allowed, and returns the bytes that this has freed.
+    /// Evicts an entry, if that is allowed, and returns the bytes that this has freed. `None` may leave a pin.
     fn evict(&mut self, reference: u32, reach: Reach) -> Option<usize> {
         let mut bytes = Vec::new();
         self.pin(reference);
-        let Some(eviction) = self.eviction(reference, reach, &mut bytes) else {
-            self.unpin();
-            return None;
-        };
+        let eviction = self.eviction(reference, reach, &mut bytes)?;
         let entry = self.entry(reference);
         let size = self.size_of(reference);
         let global = self.area.global();
         let meta = entry.meta();
-        let stamp = entry.stamp();
         let now_ms = self.now_ms();
         let (key, hash) = self.key_of(reference, &mut bytes);
         // Each is noted first, in case this process is killed.
@@ -278,12 +265,12 @@ impl Locked<'_> {
             Kind::Marker => self.area.annex().tallies.marker_flood_ms.store(now_ms, Relaxed),
             // A replayed delete has the stamp of its call, but other hosts can have missed it until its replay.
             Kind::Tombstone => {
-                global.forgotten_delete.raise(stamp.max(self.inner.stored_at(entry.shape().expires_at())))
+                global.forgotten_delete.raise(entry.stamp().max(self.inner.stored_at(entry.shape().expires_at())))
             }
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}
         }
-        if meta.has(Meta::LIVE | Meta::COUNTER) && self.inner.is_covered(key) {
+        if meta.is_counter() && self.inner.is_covered(key) {
             self.lose_owed(reference);
         }
         match eviction {
@@ -296,7 +283,7 @@ impl Locked<'_> {
                 self.drop_entry(reference);
             }
         }
-        if matches!(eviction, Eviction::Delete(_) | Eviction::Free) || meta.has(Meta::PENDING) {
+        if matches!(eviction, Eviction::Delete(_) | Eviction::Free) || meta.is_pending() {
             self.inner.count_eviction(meta.kind());
         }
         let is_kept = !matches!(eviction, Eviction::Free | Eviction::DropCopy);
@@ -307,7 +294,9 @@ impl Locked<'_> {
     fn delete_evicted(&mut self, reference: u32, key: Key<'_>, hash: u64, term: Term) -> Result<(), Fail> {
         let mut item = self.load(reference);
         let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
-        (item.kind, item.term, item.stamp) = (Kind::Evicted, term, self.inner.hlc());
+        item.kind = Kind::Evicted;
+        item.term = term;
+        item.stamp = self.inner.hlc();
         item.flags = Meta::DIRTY;
         self.save(key, hash, Some(reference), &item, content, None).map(drop)
     }
@@ -317,17 +306,17 @@ impl StoreCore {
     /// Evicts one entry of `kind`, or frees one of any kind that has expired. Returns the bytes that this has freed,
     /// which is 0 if the entry has become a tombstone of the same size. The caller holds no lock.
     pub(crate) fn evict_one(&self, kind: Kind, reach: Reach) -> Option<usize> {
-        let spared = if reach == Reach::Expired { None } else { self.spared(kind) };
+        let spared = if reach == Reach::Expired { Spared::NONE } else { self.spared(kind) };
         let freed = self.evict_unspared(kind, reach, spared);
         if freed.is_some() || (kind, reach) != (Kind::Limit, Reach::Any) {
             return freed;
         }
         // The rule's windows may have ended since the census. If its counts cannot go, a new client must still count.
         self.outdate_census(kind);
-        self.evict_unspared(kind, reach, self.spared(kind)).or_else(|| self.evict_unspared(kind, reach, None))
+        self.evict_unspared(kind, reach, self.spared(kind)).or_else(|| self.evict_unspared(kind, reach, Spared::NONE))
     }
 
-    fn evict_unspared(&self, kind: Kind, reach: Reach, spared: Option<Spared>) -> Option<usize> {
+    fn evict_unspared(&self, kind: Kind, reach: Reach, spared: Spared) -> Option<usize> {
         let area = &self.area;
         let mut sample = Sample { spared, ..Sample::default() };
         let tally = area.tally(kind);
@@ -353,7 +342,7 @@ impl StoreCore {
                 continue;
             };
             let ages = kind.is_cached() && (at / count + bucket as u64).is_multiple_of(ROUNDS_PER_USE);
-            if let freed @ Some(_) = locked.sample(bucket, (kind, reach), ages, &mut sample) {
+            if let freed @ Some(_) = locked.sample(bucket, kind, reach, ages, &mut sample) {
                 hand.store(at - 1, Relaxed);
                 return freed;
             }
@@ -378,9 +367,10 @@ impl StoreCore {
         let session = (kind == Kind::Session || kind == Kind::NewSession)
             .then(|| KeyBuf::new(locked.key_of(best.reference, &mut Vec::new()).0));
         let freed = locked.evict(best.reference, reach);
-        let is_gone = session.as_ref().is_some_and(|key| !locked.has_live(key.as_key()));
-        drop(locked);
-        session.filter(|_| is_gone).inspect(|session| self.evict_user_of(session.as_key()));
+        if let Some(session) = session.filter(|key| !locked.has_live(key.as_key())) {
+            drop(locked);
+            self.evict_user_of(session.as_key());
+        }
         freed.or(Some(0))
     }
 

@@ -36,6 +36,11 @@ impl Heap {
     fn classes(&self) -> u128 {
         u128::from(self.classes[0].load(Relaxed)) | u128::from(self.classes[1].load(Relaxed)) << 64
     }
+
+    /// The last list that has a block; 0: none. Without the lock it is a hint.
+    fn largest_class(&self) -> usize {
+        self.classes().checked_ilog2().unwrap_or(0) as usize
+    }
 }
 
 impl Area {
@@ -88,16 +93,15 @@ impl Locked<'_> {
     pub fn allocate(&mut self, least: usize, most: usize) -> Option<(u32, usize)> {
         let heaps = &self.area.global().heaps;
         let first = self.index % HEAPS;
-        let order = || (first..HEAPS).chain(0..first);
         for waits in [false, true] {
-            for index in order().filter(|index| heaps[*index].classes() >> class_of(most) != 0) {
+            for index in (first..HEAPS).chain(0..first).filter(|index| heaps[*index].classes() >> class_of(most) != 0) {
                 if let found @ Some(_) = self.allocate_in(index, waits, most, most) {
                     return found;
                 }
             }
         }
         let mut by_largest: [usize; HEAPS] = std::array::from_fn(|index| index);
-        let largest = heaps.each_ref().map(|heap| heap.classes().checked_ilog2().unwrap_or(0) as usize);
+        let largest = heaps.each_ref().map(Heap::largest_class);
         by_largest.sort_unstable_by_key(|index| std::cmp::Reverse(largest[*index]));
         let mut able = by_largest.into_iter().filter(|index| least < most && largest[*index] >= class_of(least));
         able.find_map(|index| self.allocate_in(index, true, least, most))
@@ -107,25 +111,24 @@ impl Locked<'_> {
         if !self.take_heap(index, waits) {
             return None;
         }
-        let (area, heap) = (self.area, &self.area.global().heaps[index]);
-        let first_of = |class: usize| heap.lists[class].load(Relaxed) as u32;
-        let fitting = heap.classes() >> class_above(most);
-        let candidates = [
-            Some(class_of(most)),
-            (fitting != 0).then(|| class_above(most) + fitting.trailing_zeros() as usize),
-            heap.classes().checked_ilog2().map(|largest| largest as usize),
-        ];
-        let blocks = candidates.map(|class| class.map(first_of).filter(|block| *block != 0));
-        let has = |block: &u32, granules| area.free_size(*block) >= granules;
-        let Some(block) = blocks[0].filter(|it| has(it, most)).or(blocks[1]).or(blocks[2].filter(|it| has(it, least)))
-        else {
+        let area = self.area;
+        let heap = &area.global().heaps[index];
+        let first_with = |class: usize, granules| {
+            Some(heap.lists[class].load(Relaxed) as u32)
+                .filter(|block| *block != 0 && area.free_size(*block) >= granules)
+        };
+        let of_other_class = || match heap.classes() >> class_above(most) {
+            0 => first_with(heap.largest_class(), least),
+            larger => first_with(class_above(most) + larger.trailing_zeros() as usize, 0),
+        };
+        let Some(block) = first_with(class_of(most), most).or_else(of_other_class) else {
             self.forget();
             return None;
         };
         let size = area.free_size(block);
-        area.expect(size >= least && area.heap_of(block, size) == index && area.is_edge(block), "a free block");
+        area.expect(size >= least && area.is_edge(block), "a free block");
         let taken = size.min(most);
-        self.unlist(heap, block, size);
+        self.unlist(index, block, size);
         if size > taken {
             self.list(heap, block + taken as u32, size - taken);
         }
@@ -146,14 +149,12 @@ impl Locked<'_> {
         if block > start && area.is_edge(block - 1) {
             let before = area.free_size(block - 1);
             first = block.wrapping_sub(before as u32);
-            area.expect(area.heap_of(first, before) == index, "a free block");
-            self.unlist(heap, first, before);
+            self.unlist(index, first, before);
             size += before;
         }
         if ((after - start) as usize) < area.heap_granules && area.is_edge(after) {
             let next = area.free_size(after);
-            area.expect(area.heap_of(after, next) == index, "a free block");
-            self.unlist(heap, after, next);
+            self.unlist(index, after, next);
             size += next;
         }
         self.list(heap, first, size);
@@ -198,7 +199,8 @@ impl Locked<'_> {
         self.put_edges(block, granules, true);
     }
 
-    fn unlist(&mut self, heap: &Heap, block: u32, granules: usize) {
+    fn unlist(&mut self, index: usize, block: u32, granules: usize) {
+        self.area.expect(self.area.heap_of(block, granules) == index, "a free block");
         let (next, previous) = split(self.get(self.area.word(block, 0)));
         self.put_previous(next, previous);
         if previous != 0 {
@@ -206,7 +208,7 @@ impl Locked<'_> {
             let (_, before) = split(self.get(links));
             self.put_shared(links, join(next, before));
         } else {
-            self.put_first(heap, class_of(granules), next);
+            self.put_first(&self.area.global().heaps[index], class_of(granules), next);
         }
         self.put_edges(block, granules, false);
     }

@@ -67,7 +67,7 @@ pub(crate) struct Item {
 }
 
 /// How a save treats the entry's chain.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Content<'a> {
     /// Keep the stored shares and bytes. Only the amount of the open share may have changed.
     Keep,
@@ -110,7 +110,7 @@ pub(crate) fn read_rows(mut rows: Rows, incarnation: Incarnation, me: u64, own: 
     }
     let mut shares = Shares::from_own_rows(&rows, incarnation);
     shares.list.retain_mut(|share| !share.is_open || own.inspect(|own| share.amount = *own).is_some());
-    (rows.iter().find_map(|row| row.to_write()).unwrap_or(Diverged::new(Stamp::NONE, 0, false)), shares)
+    (rows.iter().find_map(|row| row.to_write()).unwrap_or_default(), shares)
 }
 
 impl Item {
@@ -132,7 +132,7 @@ impl Item {
     }
 
     pub fn is_pending(&self) -> bool {
-        self.has(Meta::PENDING)
+        self.flags & Meta::PENDING != 0
     }
 
     /// Has the node deliver it to the owner, until that acknowledges it.
@@ -154,16 +154,14 @@ impl Item {
         !self.is_tombstone() && !self.is_live(now_ms)
     }
 
-    pub fn has(&self, flag: u64) -> bool {
-        self.flags & flag != 0
-    }
-
     /// Makes this a tombstone until `expires_at`. This needs no memory: a counter keeps its chain, a value drops it.
     pub fn end(&mut self, expires_at: u64) -> Content<'static> {
-        let content = if self.form.len().is_some() { Content::Drop } else { Content::Keep };
-        if matches!(content, Content::Drop) {
+        let content = if self.is_byte_value() {
             self.shares = Shares::default();
-        }
+            Content::Drop
+        } else {
+            Content::Keep
+        };
         self.diverged.iter_mut().for_each(|write| write.series.is_undo = false);
         (self.form, self.kind, self.expires_at) = (Form::Tombstone, Kind::Tombstone, expires_at);
         content
@@ -218,7 +216,7 @@ impl Item {
     /// Marks this as a diverged write. The current (term, stamp) is its base.
     pub fn diverge(&mut self, diverged: Diverged) {
         self.diverged = Some(diverged);
-        self.flags |= Meta::PENDING | Meta::DIRTY;
+        self.mark_pending();
     }
 
     /// Turns a diverged write into the owner's write. An integer that it set becomes a share, the same on any owner.
@@ -268,12 +266,11 @@ pub(crate) struct Absence {
 impl Absence {
     /// The end markers of `item`, and those that end its incarnations `at` that stamp.
     fn all_ends(&self, item: &Item, at: Stamp) -> impl Iterator<Item = EndMarker> {
-        let failed_over_at = self.failed_over_at;
         let incarnations = item.shares.iter().map(|share| share.incarnation).chain([item.incarnation]);
         let ends = incarnations.map(move |incarnation| {
             let mut end = item.end_of(incarnation, at);
             // After a failover every new counter is detached, and all their ends would fill the memory.
-            end.waits_for_absent &= failed_over_at == Stamp::NONE || incarnation.stamp <= failed_over_at;
+            end.waits_for_absent &= self.failed_over_at == Stamp::NONE || incarnation.stamp <= self.failed_over_at;
             end
         });
         item.shares.ends.iter().copied().chain(ends)
@@ -281,18 +278,15 @@ impl Absence {
 
     /// The end markers of the incarnation `next`, which replaces `old`. It ends those of its own origin by itself.
     pub(crate) fn end_markers(&self, old: &Item, next: Incarnation, now: Stamp) -> Shares {
-        let stays = |end: &EndMarker| !(is_old(end, now) && self.is_below_horizon(end)) || self.is_awaiting(end);
+        // The horizon is that of another host or of a snapshot. The owner's own can be lost in a stop.
+        let stays =
+            |end: &EndMarker| !is_old(end, now) || self.horizon.ms_since(end.at) < DOUBT_MS || self.is_awaiting(end);
         let is_needed = |end: &EndMarker| {
             end.incarnation.origin != next.origin || end.waits_for_absent && next.follows(end.incarnation)
         };
         let mut shares = Shares::default();
         self.all_ends(old, now).filter(is_needed).filter(stays).for_each(|end| shares.add_end(end));
         shares
-    }
-
-    /// Whether the horizon of another host or of a snapshot has passed this end. The owner's own can be lost in a stop.
-    fn is_below_horizon(&self, end: &EndMarker) -> bool {
-        self.horizon.ms_since(end.at) >= DOUBT_MS
     }
 
     fn is_awaiting(&self, end: &EndMarker) -> bool {
@@ -400,7 +394,7 @@ impl StoreCore {
         for share in before.shares.iter().filter(is_gone) {
             let reason = match () {
                 () if after.is_some_and(|it| !it.lacks(share)) || self.is_in_doubt(before) => Lost::Absent,
-                () if !before.is_counter() || !before.has(Meta::PENDING) => continue,
+                () if !before.is_counter() || !before.is_pending() => continue,
                 () if before.has_expired(self.clock.now_ms() + EXPIRIES_APART_MS) => Lost::WindowEnded,
                 () => Lost::Deleted,
             };

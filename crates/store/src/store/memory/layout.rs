@@ -7,7 +7,7 @@
 //! [`crate::segment::damage`]). Without unwinding, every step of every operation would have to handle that error. The
 //! lock-free path follows references only within the arena, where at worst it reads a wrong number.
 
-use std::mem::MaybeUninit;
+use std::ops::Deref;
 use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -21,13 +21,13 @@ use crate::kind::Kind;
 use crate::record::{Incarnation, Key, KeyBuf, Stamp, StampCell, Term};
 use crate::segment::Segment;
 use crate::segment::annex::Annex;
-use crate::segment::listed_locks::{ListedLocks, LockCell};
-use crate::segment::long_mail::{LongLetter, LongMail};
+use crate::segment::listed_locks::LockCell;
+use crate::segment::long_mail::LongLetter;
 use crate::segment::mutex::RobustMutex;
 use crate::segment::table::Table;
 use crate::segment::tallies::Tally;
 use crate::store::ledger::account::LEDGER_PREFIX;
-use crate::store::ops::denied::DeniedCell as Denied;
+use crate::store::ops::denied::DeniedCell;
 
 /// Shards that hold keys.
 pub(crate) const SHARDS: usize = 64;
@@ -36,7 +36,7 @@ pub(crate) const SIDE_SHARD: usize = SHARDS;
 /// Word writes that one transaction may have.
 pub(crate) const JOURNAL_LEN: usize = 160;
 /// Ids remembered per stream.
-pub(crate) const IDS_KEPT: u64 = 4096;
+const IDS_KEPT: u64 = 4096;
 
 /// The arena is divided into so many heaps, each with its own lock.
 pub(crate) const HEAPS: usize = 8;
@@ -67,6 +67,8 @@ pub(crate) const PIECE_HEAD: usize = 8;
 const LOCK_ENDS_MIN: usize = 256;
 /// Bytes of a cell of the increment buffer.
 pub(crate) const BUFFER_CELL: usize = 192;
+/// The offset of the buckets. They follow [`Global`] and the shards.
+const BUCKETS: usize = size_of::<Global>() + (SHARDS + 1) * size_of::<Shard>();
 
 /// One shard's bookkeeping. Zero is the initial value of everything but the lock.
 #[repr(C, align(128))]
@@ -248,6 +250,13 @@ impl EntryRef<'_> {
         Term::from_bits(self.words[STAMP + 1].load(Ordering::Relaxed))
     }
 
+    /// Writes the key of an entry that is not linked yet.
+    pub fn write_key(self, key: Key<'_>) {
+        for i in 0..key.full_len().div_ceil(8) {
+            self.words[KEY + i].store(key_word(key, i), Ordering::Relaxed);
+        }
+    }
+
     /// Whether the entry itself holds `key`. In a race with a writer the answer may be wrong.
     #[inline(always)]
     pub fn key_is(self, key: Key<'_>) -> bool {
@@ -257,8 +266,7 @@ impl EntryRef<'_> {
     /// The same for a caller that has read the entry's shape.
     #[inline(always)]
     pub fn key_is_of_shape(self, key: Key<'_>, shape: Shape) -> bool {
-        let len = key.namespace.len() + key.name.len();
-        if len > KEY_MAX || !shape.holds_key_like(Shape::of_key(len, key.namespace.len())) {
+        if key.full_len() > KEY_MAX || !shape.holds_key_like(Shape::of_key(key)) {
             return false;
         }
         let word = |index: usize| self.words[KEY + index].load(Ordering::Relaxed);
@@ -281,42 +289,67 @@ impl EntryRef<'_> {
     }
 }
 
+/// Items that lie in a row in the segment. Each one belongs to an [`Area`], which keeps the segment mapped.
+pub(crate) struct Slice<T>(NonNull<[T]>);
+
+impl<T> Deref for Slice<T> {
+    type Target = [T];
+
+    #[inline]
+    fn deref(&self) -> &[T] {
+        // SAFETY: the layout has these items in the mapping, aligned. T is atomics only, for which any content is valid.
+        unsafe { self.0.as_ref() }
+    }
+}
+
+/// Lays slices out one after the other.
+struct Plan {
+    base: NonNull<u8>,
+    /// The offset of the next slice.
+    end: usize,
+}
+
+impl Plan {
+    fn take<T>(&mut self, len: usize) -> Slice<T> {
+        debug_assert!(self.end.is_multiple_of(align_of::<T>()));
+        // SAFETY: the slices take a small part of the area, so each one begins within it.
+        let first = unsafe { self.base.add(self.end) };
+        self.end += len * size_of::<T>();
+        Slice(NonNull::slice_from_raw_parts(first.cast(), len))
+    }
+}
+
 /// The store's part of the segment.
 pub(crate) struct Area {
     segment: Arc<Segment>,
     base: NonNull<u8>,
-    shards: usize,
-    buckets: usize,
     /// Buckets per shard, minus one.
     pub bucket_mask: u64,
-    streams: usize,
-    pub stream_count: usize,
-    process_streams: usize,
-    pub process_stream_count: usize,
-    denied: usize,
-    denied_mask: u64,
-    closed: usize,
-    listed_locks: usize,
-    listed_lock_count: usize,
-    long_letters: usize,
-    long_letter_count: usize,
-    sets: usize,
-    /// Words of one bucket set, with its summary.
-    set_words: usize,
-    lock_ends: usize,
-    lock_end_count: usize,
-    edges: usize,
+    pub streams: Slice<StreamIds>,
+    pub process_streams: Slice<ProcessStreamIds>,
+    /// The lengths of these two are powers of two.
+    denied: Slice<DeniedCell>,
+    closed: Slice<AtomicU64>,
+    /// The two parts of the listed locks.
+    pub lock_tags: Slice<AtomicU64>,
+    pub lock_cells: Slice<LockCell>,
+    pub long_letters: Slice<LongLetter>,
+    pub sets: [BucketSet; SETS],
+    lock_ends: Slice<AtomicU32>,
+    /// A bit for each granule of the heaps.
+    edges: Slice<AtomicU64>,
     /// The cells of the increment buffer, then the heaps.
     arena: usize,
     arena_len: usize,
     pub buffer_cells: usize,
+    /// The reference of the first heap.
     heaps: usize,
     /// Granules of one heap, a multiple of 64.
     pub heap_granules: usize,
 }
 
-// SAFETY: `base` points into the shared mapping that `segment` keeps; everything there is atomics, process-shared locks
-// or data guarded by them.
+// SAFETY: its pointers lead into the shared mapping that `segment` keeps; everything there is atomics, process-shared
+// locks or data guarded by them.
 unsafe impl Send for Area {}
 // SAFETY: as above.
 unsafe impl Sync for Area {}
@@ -326,62 +359,50 @@ impl Area {
     pub fn open(segment: Arc<Segment>) -> Result<Self, SetupError> {
         let (base, len) = segment.area();
         let memory = segment.size();
-        let shards = size_of::<Global>().next_multiple_of(128);
-        let buckets = (shards + (SHARDS + 1) * size_of::<Shard>()).next_multiple_of(128);
         // One bucket per kilobyte. With more, most would be empty and each used one would cost its own CPU cache miss.
         // A store full of counters has chains of ten entries.
         let per_shard = (memory / 1024 / SHARDS).next_power_of_two().max(GROUP);
-        let streams = buckets + SHARDS * per_shard * 4;
-        let stream_count = (memory >> 16).clamp(256, 1024);
-        let process_streams = streams + stream_count * size_of::<StreamIds>();
+        let mut plan = Plan { base, end: BUCKETS + SHARDS * per_shard * 4 };
+        let streams = plan.take((memory >> 16).clamp(256, 1024));
         // Every thread of every other host may have a direct connection, and so a stream.
-        let process_stream_count = 16 * stream_count;
-        let denied = (process_streams + process_stream_count * size_of::<ProcessStreamIds>()).next_multiple_of(128);
-        let denied_count = (memory / 16_384).next_power_of_two();
-        let closed = denied + denied_count * size_of::<Denied>();
-        let listed_locks = closed + 2 * denied_count * 8;
-        let listed_lock_count = (memory >> 19).clamp(8, 512);
-        let long_letters = listed_locks + listed_lock_count * (8 + size_of::<LockCell>());
-        let long_letter_count = (memory >> 23).min(16);
-        let sets = long_letters + long_letter_count * size_of::<LongLetter>();
+        let process_streams = plan.take(16 * streams.len());
+        plan.end = plan.end.next_multiple_of(128);
+        let denied = plan.take((memory / 16_384).next_power_of_two());
+        let closed = plan.take(2 * denied.len());
+        let lock_tags = plan.take((memory >> 19).clamp(8, 512));
+        let lock_cells = plan.take(lock_tags.len());
+        let long_letters = plan.take((memory >> 23).min(16));
         let groups = SHARDS * per_shard / GROUP;
-        let set_words = groups + groups / 64;
-        let edges = sets + SETS * set_words * 8;
+        let sets = std::array::from_fn(|_| BucketSet { groups: plan.take(groups), summary: plan.take(groups / 64) });
         // At most half of the request ids that an owner remembers, so that it still knows every request in flight.
         let buffer_cells = (memory >> 15).min(IDS_KEPT as usize / 2);
+        let buffer_len = buffer_cells * BUFFER_CELL;
         let more_lock_ends = if segment.predates_layout_9() { 0 } else { (memory >> 22) * LOCK_ENDS_MIN };
         let lock_end_count = LOCK_ENDS_MIN + more_lock_ends;
         // A lock-free reader with a stale reference may read the longest entry past the end of the arena.
-        let left = len - edges - buffer_cells * BUFFER_CELL - 2 * (ENTRY_HEAD + KEY_MAX) - 4 * more_lock_ends;
+        let left = len - plan.end - buffer_len - 2 * (ENTRY_HEAD + KEY_MAX) - 4 * more_lock_ends;
         let heap_granules = left / HEAPS / (64 * GRANULE + 8) * 64;
-        let arena = (edges + HEAPS * heap_granules / 8).next_multiple_of(128);
-        let heaps = arena + buffer_cells * BUFFER_CELL;
+        let edges = plan.take(HEAPS * heap_granules / 64);
+        let arena = plan.end.next_multiple_of(128);
+        plan.end = len - 4 * lock_end_count;
         let area = Self {
             segment,
             base,
-            shards,
-            buckets,
             bucket_mask: per_shard as u64 - 1,
             streams,
-            stream_count,
             process_streams,
-            process_stream_count,
             denied,
-            denied_mask: denied_count as u64 - 1,
             closed,
-            listed_locks,
-            listed_lock_count,
+            lock_tags,
+            lock_cells,
             long_letters,
-            long_letter_count,
             sets,
-            set_words,
-            lock_ends: len - 4 * lock_end_count,
-            lock_end_count,
+            lock_ends: plan.take(lock_end_count),
             edges,
             arena,
-            arena_len: heaps - arena + HEAPS * heap_granules * GRANULE,
+            arena_len: buffer_len + HEAPS * heap_granules * GRANULE,
             buffer_cells,
-            heaps,
+            heaps: (arena + buffer_len) / GRANULE,
             heap_granules,
         };
         let set_up = || {
@@ -424,12 +445,6 @@ impl Area {
     }
 
     #[inline]
-    fn slice_at<T>(&self, offset: usize, len: usize) -> &[T] {
-        // SAFETY: as in `at`. The layout has `len` items there.
-        unsafe { std::slice::from_raw_parts(self.base.add(offset).cast().as_ptr(), len) }
-    }
-
-    #[inline]
     pub fn global(&self) -> &Global {
         self.at(0)
     }
@@ -451,7 +466,7 @@ impl Area {
 
     #[inline]
     pub fn shard(&self, index: usize) -> &Shard {
-        self.at(self.shards + index * size_of::<Shard>())
+        self.at(size_of::<Global>() + index * size_of::<Shard>())
     }
 
     /// A heap's lock, or [`IDS_LOCK`].
@@ -484,66 +499,39 @@ impl Area {
     /// The word that holds a bucket, and the bucket's shift in it. A word holds two buckets.
     #[inline]
     pub fn bucket_at(&self, index: usize) -> (&AtomicU64, u32) {
-        (self.at(self.buckets + index / 2 * 8), (index as u32 & 1) * 32)
-    }
-
-    pub fn stream(&self, index: usize) -> &StreamIds {
-        self.at(self.streams + index * size_of::<StreamIds>())
-    }
-
-    pub fn process_stream(&self, index: usize) -> &ProcessStreamIds {
-        self.at(self.process_streams + index * size_of::<ProcessStreamIds>())
+        (self.at(BUCKETS + index / 2 * 8), (index as u32 & 1) * 32)
     }
 
     /// The cell of the denial cache for `hash`.
     #[inline]
-    pub fn denied(&self, hash: u64) -> &Denied {
-        self.at(self.denied + (hash & self.denied_mask) as usize * size_of::<Denied>())
+    pub fn denied(&self, hash: u64) -> &DeniedCell {
+        &self.denied[hash as usize & (self.denied.len() - 1)]
     }
 
     /// Until when this host has no allowance for the keys with this `hash`, in coarse monotonic milliseconds.
     pub fn closed_until(&self, hash: u64) -> &AtomicU64 {
-        self.at(self.closed + (hash & (2 * self.denied_mask + 1)) as usize * 8)
+        &self.closed[hash as usize & (self.closed.len() - 1)]
     }
 
     /// The last second in which a lock with this `hash` has ended, if its entry is freed. By the coarse monotonic clock.
     pub fn lock_end(&self, hash: u64) -> &AtomicU32 {
-        self.at(self.lock_ends + (hash >> 16) as usize % self.lock_end_count * 4)
+        &self.lock_ends[(hash >> 16) as usize % self.lock_ends.len()]
     }
 
-    pub fn listed_locks(&self) -> ListedLocks<'_> {
-        let (at, count) = (self.listed_locks, self.listed_lock_count);
-        ListedLocks { tags: self.slice_at(at, count), cells: self.slice_at(at + 8 * count, count) }
-    }
-
-    pub fn long_mail(&self) -> LongMail<'_> {
-        LongMail(self.slice_at(self.long_letters, self.long_letter_count))
-    }
-
-    /// One of the [`SETS`] bucket sets.
+    /// A cell of the increment buffer; `None`: the index leads out of the arena.
     #[inline]
-    pub fn bucket_set(&self, index: usize) -> BucketSet<'_> {
-        debug_assert!(index < SETS);
-        let offset = self.sets + index * self.set_words * 8;
-        let words: &[AtomicU64] = self.slice_at(offset, self.set_words);
-        let (groups, summary) = words.split_at(self.bucket_count() / GROUP);
-        BucketSet { groups, summary }
-    }
-
-    /// The reference of a cell of the increment buffer.
-    #[inline]
-    pub fn buffer_cell(&self, index: usize) -> u32 {
-        ((self.arena + index * BUFFER_CELL) / GRANULE) as u32
+    pub fn buffer_cell(&self, index: usize) -> Option<EntryRef<'_>> {
+        self.entry(((self.arena + index * BUFFER_CELL) / GRANULE) as u32)
     }
 
     /// The reference of a heap's first granule.
     pub fn heap_start(&self, heap: usize) -> u32 {
-        (self.heaps / GRANULE + heap * self.heap_granules) as u32
+        (self.heaps + heap * self.heap_granules) as u32
     }
 
     /// The heap that holds all of this block.
     pub fn heap_of(&self, reference: u32, granules: usize) -> usize {
-        let at = (reference as usize).wrapping_sub(self.heaps / GRANULE);
+        let at = (reference as usize).wrapping_sub(self.heaps);
         let heap = at / self.heap_granules;
         let fits = heap < HEAPS && granules != 0 && at % self.heap_granules + granules <= self.heap_granules;
         self.expect(fits, "a block outside its heap");
@@ -552,9 +540,9 @@ impl Area {
 
     /// The word and the bit that say whether this granule of a heap is the first or the last of a free block.
     pub fn edge(&self, reference: u32) -> (&AtomicU64, u64) {
-        let at = (reference as usize).wrapping_sub(self.heaps / GRANULE);
-        self.expect(at < HEAPS * self.heap_granules, "a block outside its heap");
-        (self.at(self.edges + at / 64 * 8), 1 << (at % 64))
+        let at = (reference as usize).wrapping_sub(self.heaps);
+        let word = self.edges.get(at / 64).unwrap_or_else(|| self.damaged("a block outside its heap"));
+        (word, 1 << (at % 64))
     }
 
     /// The bytes that entries and chains can take.
@@ -564,7 +552,7 @@ impl Area {
 
     /// Whether `reference` points into the arena at all.
     #[inline]
-    pub fn in_arena(&self, reference: u32) -> bool {
+    fn in_arena(&self, reference: u32) -> bool {
         (reference as usize * 16).wrapping_sub(self.arena) < self.arena_len
     }
 
@@ -577,11 +565,6 @@ impl Area {
     #[inline]
     pub fn word(&self, reference: u32, index: usize) -> &AtomicU64 {
         &self.checked_entry(reference).words[index]
-    }
-
-    #[inline]
-    pub fn pair(&self, reference: u32) -> &AtomicU128 {
-        self.checked_entry(reference).pair
     }
 
     /// The entry at `reference`; `None`: that is not in the arena.
@@ -631,27 +614,11 @@ impl Area {
         }
     }
 
-    /// Fills `out` from the object at `reference`, from byte offset `at`. In a race with a writer the words may be
-    /// garbage. `false`: they are not in the arena.
-    #[inline]
-    pub fn read_words(&self, reference: u32, at: usize, out: &mut [MaybeUninit<u64>]) -> bool {
-        let start = reference as usize * 16 + at;
-        let fits = self.in_arena(reference) && start - self.arena + size_of_val(out) <= self.arena_len;
-        if fits {
-            for (i, word) in out.iter_mut().enumerate() {
-                word.write(self.at::<AtomicU64>(start + i * 8).load(Ordering::Relaxed));
-            }
-        }
-        fits
-    }
-
-    /// Appends `len` bytes of the object at `reference`, `at` bytes into it.
-    pub fn read(&self, reference: u32, at: usize, len: usize, out: &mut Vec<u8>) {
-        self.expect_bytes(reference, at + len);
+    /// Appends the `len` bytes of a piece.
+    pub fn read(&self, piece: u32, len: usize, out: &mut Vec<u8>) {
+        self.expect_bytes(piece, PIECE_HEAD + len);
         // SAFETY: the bytes lie in the arena. This thread holds the shard's lock, so no other thread writes the piece.
-        let data = unsafe {
-            std::slice::from_raw_parts(self.base.add(reference as usize * 16 + at).as_ptr().cast_const(), len)
-        };
+        let data = unsafe { std::slice::from_raw_parts(self.base.add(piece as usize * 16 + PIECE_HEAD).as_ptr(), len) };
         out.extend_from_slice(data);
     }
 
@@ -661,15 +628,8 @@ impl Area {
         self.expect(fits, "an object is longer than the arena");
     }
 
-    /// Writes the key of an entry that is not linked yet.
-    pub fn write_key(&self, reference: u32, key: Key<'_>) {
-        for i in 0..(key.namespace.len() + key.name.len()).div_ceil(8) {
-            self.word(reference, KEY + i).store(key_word(key, i), Ordering::Relaxed);
-        }
-    }
-
-    /// The entry's key, namespace first, and the length of the namespace.
-    pub fn read_key(&self, reference: u32, out: &mut Vec<u8>) -> usize {
+    /// Replaces `out` with the entry's key, namespace first, and returns that key.
+    pub fn read_key<'b>(&self, reference: u32, out: &'b mut Vec<u8>) -> Key<'b> {
         let entry = self.checked_entry(reference);
         let shape = entry.shape();
         let len = shape.key_len();
@@ -683,17 +643,14 @@ impl Area {
             words.iter().for_each(|word| out.extend_from_slice(&word.load(Ordering::Relaxed).to_le_bytes()));
             out.truncate(len);
         }
-        shape.namespace_len()
+        let (namespace, name) = out.split_at(shape.namespace_len());
+        Key { namespace, name }
     }
 
     /// The key of an entry. `bytes` is scratch space. `None`: its lengths break a limit.
     pub fn key_buf(&self, reference: u32, bytes: &mut Vec<u8>) -> Option<KeyBuf> {
-        let namespace_len = self.read_key(reference, bytes);
+        let namespace_len = self.read_key(reference, bytes).namespace.len();
         KeyBuf::from_parts(bytes, namespace_len)
-    }
-
-    pub fn incarnation(&self, reference: u32) -> Incarnation {
-        self.checked_entry(reference).incarnation()
     }
 
     /// The keyed hash: shard in the top 6 bits, bucket in the low ones. The entry's meta has the top 17.

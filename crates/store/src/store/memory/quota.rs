@@ -38,7 +38,7 @@ impl StoreCore {
 
     /// Whether the coarse monotonic time `at_ms` lies within the last `ms` milliseconds. A time of 0 is never.
     #[inline]
-    pub(super) fn is_within(&self, at_ms: &AtomicU64, ms: u64) -> bool {
+    pub(crate) fn is_within(&self, at_ms: &AtomicU64, ms: u64) -> bool {
         let at_ms = at_ms.load(Relaxed);
         at_ms != 0 && self.clock.now_ms().saturating_sub(at_ms) < ms
     }
@@ -111,12 +111,13 @@ impl StoreCore {
         // Smaller kinds may have used their headroom, and that must stop neither a change nor a drain.
         let is_new_key = capacity <= self.area.capacity();
         let claim = |kind: Kind| {
-            let borrowed = if kind.borrows_reserve() { self.reserve_of(kind) } else { 0 };
-            if kind.is_evictable() {
-                return self.reserve_of(kind) - borrowed;
-            }
-            let held = if kind == writer { wanted } else { self.lasting_bytes(kind) };
+            let held = match kind {
+                _ if kind.is_evictable() => 0,
+                _ if kind == writer => wanted,
+                _ => self.lasting_bytes(kind),
+            };
             let held = if is_new_key && held < wanted { with_headroom(held) } else { held };
+            let borrowed = if kind.borrows_reserve() { self.reserve_of(kind) } else { 0 };
             held.max(self.reserve_of(kind)) - borrowed
         };
         wanted <= self.reserve_of(writer) || Kind::ALL.map(claim).iter().sum::<u64>() <= capacity
@@ -137,18 +138,17 @@ impl StoreCore {
     /// The bytes of `kind` that `write` may evict.
     pub(super) fn evictable_bytes(&self, kind: Kind, write: Option<Need>) -> u64 {
         let floor = if kind.is_evictable() { self.reserve_of(kind) } else { self.lasting_bytes(kind) };
-        let kept = match write.map(|need| (need.kind, need.size as u64)) {
-            None => floor,
-            Some((writer, _)) if writer == kind && kind.is_evictable() => 0,
-            Some((writer, _)) if !writer.is_evictable() && self.load_left_by(writer) != 0 => {
-                floor.max(self.load_left_by(writer) * kind.weight())
+        let kept = write.map_or(floor, |Need { kind: writer, size, .. }| {
+            let has_lent = kind.lends_reserve() && !writer.lends_reserve() && self.is_in_reserve(writer, size);
+            if has_lent || writer == kind && kind.is_evictable() {
+                return 0;
             }
+            let load = if writer.is_evictable() { 0 } else { self.load_left_by(writer) };
             // One large value takes no more from a kind than many small ones would.
-            Some((writer, size)) => floor.max(size / writer.weight().max(1) * kind.weight()),
-        };
-        let may_borrow = |need: Need| !need.kind.lends_reserve() && self.is_in_reserve(need.kind, need.size);
-        let has_lent = kind.lends_reserve() && write.is_some_and(may_borrow);
-        self.bytes_of(kind).saturating_sub(if has_lent { 0 } else { kept })
+            let load = if load == 0 { size as u64 / writer.weight().max(1) } else { load };
+            floor.max(load * kind.weight())
+        });
+        self.bytes_of(kind).saturating_sub(kept)
     }
 }
 

@@ -21,7 +21,7 @@ const BYTES_PER_VICTIM: usize = 32;
 const WORTH_A_TOMBSTONE: usize = 128;
 
 /// What a write may do for memory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Room {
     /// A script's write. It evicts, and must leave the reserves of the other kinds.
     Own,
@@ -90,20 +90,20 @@ impl StoreCore {
     /// Frees about `bytes` for a write that has found no room. Returns whether a retry makes sense. The caller holds no
     /// lock.
     pub(crate) fn make_room(&self, need: Need, bytes: usize, room: Room) -> bool {
-        let replaces_markers = || room == Room::Own && self.replaces_markers(need.kind, need.size);
-        self.make_room_by_weight(need, bytes) || replaces_markers() && self.evict_markers(bytes, Reach::Any, || true)
-    }
-
-    fn make_room_by_weight(&self, need: Need, bytes: usize) -> bool {
-        let write = Some(need);
-        let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, write)).sum();
-        if need.is_capped || need.bytes as u64 > evictable {
+        let evictable: u64 = Kind::ALL.iter().map(|kind| self.evictable_bytes(*kind, Some(need))).sum();
+        let has_freed = if need.is_capped || need.bytes as u64 > evictable {
             // Evictions would be in vain, but the sweep may not have found all that has expired.
-            return self.free_expired(bytes);
-        }
-        // If it is the turn of the writer's kind, no other kind gives way in its place.
-        let next = |exhausted: &[Kind]| self.giving_way(write, exhausted).filter(|_| !exhausted.contains(&need.kind));
-        self.evict(bytes, Reach::Any, next).is_some()
+            self.free_expired(bytes)
+        } else {
+            // If it is the turn of the writer's kind, no other kind gives way in its place.
+            let next =
+                |exhausted: &[Kind]| self.giving_way(Some(need), exhausted).filter(|_| !exhausted.contains(&need.kind));
+            self.evict(bytes, Reach::Any, next).is_some()
+        };
+        has_freed
+            || room == Room::Own
+                && self.replaces_markers(need.kind, need.size)
+                && self.evict_markers(bytes, Reach::Any, || true)
     }
 
     /// Whether older markers give way to a write of `bytes` that would be refused otherwise.
@@ -137,16 +137,14 @@ impl StoreCore {
         has_freed
     }
 
-    /// In a cluster: evicts own keys to win back the slack that a write of `bytes` has used. The caller holds no lock.
-    pub(crate) fn restore_slack(&self, bytes: usize) {
+    /// In a cluster: evicts own keys to win back the slack that a write of `bytes` has used, and counts the write. The
+    /// caller holds no lock.
+    pub(crate) fn after_write(&self, bytes: usize) {
         // The next kind does not give way instead: other owners evict their keys, or the node sends the tombstones.
         let next = |exhausted: &[Kind]| self.giving_way(None, exhausted).filter(|_| exhausted.is_empty());
         self.evict(self.slack_used().min(2 * bytes), Reach::Own, next);
-    }
-
-    /// In a cluster: counts a write of `bytes`, and has the node send the changes once they take this owner's share of
-    /// the free memory. Otherwise all owners would fill the same room, and then each would evict for the whole surplus.
-    pub(crate) fn note_unsent(&self, bytes: usize) {
+        // The node sends the changes once they take this owner's share of the free memory. Otherwise all owners would
+        // fill the same room, and then each would evict for the whole surplus.
         let unsent = &self.area.global().unsent_bytes;
         let room = self.area.free_bytes().max(self.slack());
         let share = room / self.owners() as u64;
@@ -184,8 +182,10 @@ impl Store {
             let gives_way = kind == Kind::Marker || kind.is_evictable() && !kind.is_tombstone();
             let mut owed = if gives_way { bytes } else { 0 };
             for _ in 0..VICTIMS_MAX {
-                let freed = if owed == 0 { None } else { self.inner.evict_one(kind, Reach::Own) };
-                let Some(freed) = freed else { return 0 };
+                if owed == 0 {
+                    break;
+                }
+                let Some(freed) = self.inner.evict_one(kind, Reach::Own) else { return 0 };
                 owed = owed.saturating_sub(ENTRY_MIN.saturating_add(freed as u32));
             }
             owed

@@ -12,7 +12,7 @@
 use std::sync::atomic::{AtomicU64, Ordering, compiler_fence, fence};
 
 use super::bitfields::{join, split};
-use super::layout::{Area, EntryRef, IDS_LOCK, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
+use super::layout::{Area, EntryRef, JOURNAL_LEN, Meta, SHARDS, Shard, pair, unpair};
 use super::room::Room;
 use crate::error::Refusal;
 use crate::record::Key;
@@ -152,21 +152,16 @@ impl StoreCore {
 }
 
 fn apply(area: &Area, shard: &Shard, writes: usize, wanted: impl Fn(u64) -> bool) {
-    let mut i = 0;
-    while i < writes.min(JOURNAL_LEN) {
-        let [tagged, word] = load_all(&shard.journal[i]);
+    // The two halves of a pair have the same tags.
+    let mut journal = shard.journal.iter().take(writes).map(load_all).filter(|[tagged, _]| wanted(tagged & TAGS));
+    while let Some([tagged, word]) = journal.next() {
         let offset = (tagged & !TAGS) as usize;
-        let paired = tagged & PAIR != 0;
-        if wanted(tagged & TAGS) {
-            if paired {
-                area.expect(i + 1 < JOURNAL_LEN, "a journal");
-                let meta = shard.journal[i + 1][1].load(Ordering::Relaxed);
-                area.pair_at(offset).store(pair(word as i64, Meta(meta)), Ordering::Release);
-            } else {
-                area.word_at(offset).store(word, Ordering::Release);
-            }
+        if tagged & PAIR == 0 {
+            area.word_at(offset).store(word, Ordering::Release);
+        } else {
+            let Some([_, meta]) = journal.next() else { area.damaged("a journal") };
+            area.pair_at(offset).store(pair(word as i64, Meta(meta)), Ordering::Release);
         }
-        i += if paired { 2 } else { 1 };
     }
 }
 
@@ -207,11 +202,6 @@ impl<'s> Locked<'s> {
         fence(Ordering::Release);
         change();
         self.shard.seq.store(seq.wrapping_add(1), Ordering::Release);
-    }
-
-    /// Takes the lock of the applied request ids for the transaction being built, unless it has it. Errors: Busy.
-    pub fn take_ids_lock(&mut self) -> Result<(), Refusal> {
-        self.take_shared(IDS_LOCK, true)
     }
 
     /// Takes a shared lock for the transaction being built, which must have no other. Errors: Busy.
@@ -267,10 +257,10 @@ impl<'s> Locked<'s> {
     /// Adds the write of an entry's pair, once per transaction. A live counter stays PINNED until the journal is
     /// cleared. Otherwise a recovery, which repeats the write, could undo a lock-free increment.
     pub fn put_pair(&mut self, reference: u32, value: i64, mut meta: Meta) {
-        if meta.has(Meta::LIVE | Meta::COUNTER) {
+        if meta.is_counter() {
             self.shard.pinned.store(u64::from(reference), Ordering::Release);
             compiler_fence(Ordering::SeqCst);
-            meta = Meta(meta.0 | Meta::PINNED);
+            meta.0 |= Meta::PINNED;
         }
         let offset = reference as u64 * 16;
         self.push(offset | PAIR, value as u64);
@@ -332,12 +322,12 @@ impl<'s> Locked<'s> {
     pub fn pin(&mut self, reference: u32) -> (i64, Meta) {
         // Only the value of a live counter changes without the lock, so any other entry's halves fit together.
         let (value, meta) = self.entry(reference).halves();
-        if !meta.has(Meta::LIVE | Meta::COUNTER) {
+        if !meta.is_counter() {
             return (value, meta);
         }
         self.shard.pinned.store(u64::from(reference), Ordering::Release);
         compiler_fence(Ordering::SeqCst);
-        let (value, meta, _) = self.change_pair(reference, |value, meta| Some((value, Meta(meta.0 | Meta::PINNED))));
+        let (value, meta) = self.change_pair(reference, |_, meta| meta.0 |= Meta::PINNED);
         (value, Meta(meta.0 & !Meta::PINNED))
     }
 
@@ -345,29 +335,22 @@ impl<'s> Locked<'s> {
     pub fn unpin(&mut self) {
         let reference = self.shard.pinned.load(Ordering::Relaxed) as u32;
         if reference != 0 {
-            self.change_pair(reference, |value, meta| Some((value, Meta(meta.0 & !Meta::PINNED))));
+            self.change_pair(reference, |_, meta| meta.0 &= !Meta::PINNED);
             compiler_fence(Ordering::SeqCst);
             self.shard.pinned.store(0, Ordering::Release);
         }
     }
 
-    /// Changes a pair atomically, safe against lock-free increments. If `change` returns `None`, the pair stays.
-    /// Returns the previous value and meta, and whether they were replaced.
-    pub fn change_pair(
-        &self,
-        reference: u32,
-        mut change: impl FnMut(i64, Meta) -> Option<(i64, Meta)>,
-    ) -> (i64, Meta, bool) {
-        let cell = self.area.pair(reference);
-        let mut now = cell.load(Ordering::Acquire);
-        loop {
-            let (value, meta) = unpair(now);
-            let Some((new_value, new_meta)) = change(value, meta) else { return (value, meta, false) };
-            match cell.compare_exchange(now, pair(new_value, new_meta), Ordering::AcqRel, Ordering::Acquire) {
-                Ok(_) => return (value, meta, true),
-                Err(other) => now = other,
-            }
-        }
+    /// Changes a pair atomically, safe against lock-free increments. Returns the previous value and meta.
+    pub fn change_pair(&self, reference: u32, change: impl Fn(&mut i64, &mut Meta)) -> (i64, Meta) {
+        let changed = |now| {
+            let (mut value, mut meta) = unpair(now);
+            change(&mut value, &mut meta);
+            Some(pair(value, meta))
+        };
+        let (Ok(before) | Err(before)) =
+            self.entry(reference).pair.fetch_update(Ordering::AcqRel, Ordering::Acquire, changed);
+        unpair(before)
     }
 }
 
@@ -383,12 +366,6 @@ impl Drop for Locked<'_> {
 impl From<Damaged> for Refusal {
     fn from(_: Damaged) -> Self {
         Self::Damaged
-    }
-}
-
-impl From<Damaged> for Fail {
-    fn from(damaged: Damaged) -> Self {
-        Self::Refused(damaged.into())
     }
 }
 

@@ -18,32 +18,33 @@ use crate::store::{Fail, Store, StoreCore, Swept, TOMBSTONE_GRACE_MS, WriteRole}
 const NEEDED_FOR_MS: u64 = 1_500;
 
 impl Locked<'_> {
-    /// Frees what has expired in a group. Returns the numbers of its entries, and of those that were freed.
-    fn sweep(&mut self, group: usize) -> (usize, usize) {
+    /// Frees what has expired in a group. Returns the number of its entries.
+    fn sweep(&mut self, group: usize, swept: &mut Swept) -> usize {
         let now_ms = self.now_ms();
-        let early_ms = self.inner.tombstones_early_ms();
+        let grace_ms = self.area.table().tombstone_grace_ms.load(Ordering::Relaxed);
+        // The expiry of a tombstone assumes the longest grace period.
+        let early_ms = if grace_ms == 0 { 0 } else { TOMBSTONE_GRACE_MS.saturating_sub(grace_ms) };
         let frozen_until_ms = self.inner.tombstones_frozen_until_ms();
         let entries = self.group(group);
-        let mut freed = 0;
         for &Found { reference, bucket } in &entries {
             let entry = self.entry(reference);
             let meta = entry.meta();
             let shape = entry.shape();
             let is_over = if self.is_owed(reference) {
                 self.sweep_owed(reference, now_ms)
-            } else if meta.has(Meta::LIVE) {
+            } else if meta.is_live() {
                 shape.expired(|| now_ms) && !self.may_be_needed(reference, now_ms)
             } else {
                 // A diverged delete waits for its replay, however long its host is away.
-                let is_due = !shape.has(Shape::DIVERGED) && shape.expired(|| now_ms + early_ms);
+                let is_due = !shape.is_diverged() && shape.expired(|| now_ms + early_ms);
                 is_due && shape.expires_at() > frozen_until_ms && !self.inner.waits_for_absent(|| self.load(reference))
             };
             if is_over {
-                if !meta.has(Meta::LIVE) {
+                if !meta.is_live() {
                     self.area.annex().swept_delete.raise(self.inner.stored_at(shape.expires_at()));
                 }
                 self.expire_entry(reference);
-                freed += 1;
+                swept.freed += 1;
             } else {
                 self.inner.hint(bucket, meta);
             }
@@ -53,7 +54,7 @@ impl Locked<'_> {
             self.area.buckets(Buckets::Used).take(group);
         }
         self.free_deferred();
-        (entries.len(), freed)
+        entries.len()
     }
 
     /// Whether this expired entry is a counter that stays for now. Its end markers keep late shares from recreating the
@@ -61,9 +62,8 @@ impl Locked<'_> {
     fn may_be_needed(&self, reference: u32, now_ms: u64) -> bool {
         let entry = self.entry(reference);
         let meta = entry.meta();
-        let shape = entry.shape();
-        let has_lived_within = |ms: u64| !shape.expired(|| now_ms.saturating_sub(ms));
-        let is_owners = meta.has(Meta::OWN) && !meta.has(Meta::PENDING) && meta.kind() != Kind::Limit;
+        let has_lived_within = |ms: u64| !entry.shape().expired(|| now_ms.saturating_sub(ms));
+        let is_owners = meta.has_own() && !meta.is_pending() && meta.kind() != Kind::Limit;
         let has_end_markers = || entry.chain() != 0 && !self.load(reference).shares.ends.is_empty();
         let has_begun_before_a_loss = || entry.incarnation().stamp < self.area.annex().missed_at.get();
         let may_be_extended = || {
@@ -72,8 +72,8 @@ impl Locked<'_> {
                 || has_lived_within(TOMBSTONE_GRACE_MS) && has_begun_before_a_loss()
         };
         self.inner.options.clustered
-            && meta.has(Meta::COUNTER)
-            && !shape.has(Shape::DIVERGED)
+            && meta.is_counter()
+            && !entry.shape().is_diverged()
             && (is_owners && may_be_extended() || has_lived_within(NEEDED_FOR_MS) && has_end_markers())
     }
 
@@ -92,7 +92,7 @@ impl Locked<'_> {
     /// Frees an entry. If it is pending, its undelivered amount counts as lost.
     pub(super) fn drop_entry(&mut self, reference: u32) {
         let (_, pinned) = self.pin(reference);
-        let lost = self.undelivered(reference, pinned.has(Meta::PENDING));
+        let lost = self.undelivered(reference, pinned.is_pending());
         self.free_entry(reference);
         lost.inspect(|item| self.inner.report_losses(item, None));
     }
@@ -107,18 +107,16 @@ impl Locked<'_> {
     /// write without a base has replaced nothing.
     pub(crate) fn needs_tombstone(&self, reference: u32) -> bool {
         let entry = self.entry(reference);
-        let shortened = entry.meta().has(Meta::LIVE) && entry.shape().has(Shape::SHORTENED);
+        let shortened = entry.meta().is_live() && entry.shape().has(Shape::SHORTENED);
         let lacks_base = |item: Item| item.diverged.is_some_and(|write| write.lacks_base(item.term, item.stamp));
-        shortened
-            && self.inner.options.clustered
-            && !(entry.shape().has(Shape::DIVERGED) && lacks_base(self.load(reference)))
+        shortened && self.inner.options.clustered && !(entry.shape().is_diverged() && lacks_base(self.load(reference)))
     }
 
     /// Whether the entry has expired and must leave a tombstone. A pending share is left to hinted handoff, and an
     /// owed counter to its drain.
     pub(crate) fn is_due_for_tombstone(&self, reference: u32) -> bool {
         let entry = self.entry(reference);
-        let is_share = entry.meta().has(Meta::PENDING) && !entry.shape().has(Shape::DIVERGED);
+        let is_share = entry.meta().is_pending() && !entry.shape().is_diverged();
         !is_share
             && self.needs_tombstone(reference)
             && entry.shape().expired(|| self.now_ms())
@@ -134,22 +132,21 @@ impl Locked<'_> {
         let (key, hash) = self.key_of(reference, &mut bytes);
         if item.diverged.is_some() {
             let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
-            item.flags |= Meta::PENDING | Meta::DIRTY;
-            if matches!(content, Content::Drop) {
-                if self.save(key, hash, Some(reference), &item, Content::Shares, None).is_ok() {
-                    return Ok(());
-                }
-                // There is no memory for the time of the write, so it ranks as the oldest one over its base.
-                self.pin(reference);
-            }
-            return self.save(key, hash, Some(reference), &item, content, None).map(drop);
+            item.mark_pending();
+            let mut save = |content| self.save(key, hash, Some(reference), &item, content, None).map(drop);
+            // Without memory for the time of the write, it ranks as the oldest one over its base.
+            return if content == Content::Drop {
+                save(Content::Shares).or_else(|_| save(content))
+            } else {
+                save(content)
+            };
         }
         let dirty = if self.own_term(key).is_some() { Meta::DIRTY } else { 0 };
-        self.end_entry(key, hash, reference, item, pinned.has(Meta::PENDING), dirty).map(drop)
+        self.end_entry(key, hash, reference, item, pinned.is_pending(), dirty)
     }
 
-    /// Replaces the pinned entry at `reference` with a tombstone of `item`, and returns its reference. If the entry is
-    /// `pending`, its undelivered amount counts as lost.
+    /// Replaces the pinned entry at `reference` with a tombstone of `item`. If the entry is `pending`, its undelivered
+    /// amount counts as lost.
     pub(crate) fn end_entry(
         &mut self,
         key: Key<'_>,
@@ -158,13 +155,13 @@ impl Locked<'_> {
         mut item: Item,
         pending: bool,
         dirty: u64,
-    ) -> Result<u32, Fail> {
+    ) -> Result<(), Fail> {
         let lost = self.undelivered(reference, pending);
         let content = item.end(self.inner.tombstone_expiry(self.now_ms()));
         item.flags = dirty;
-        let reference = self.save(key, hash, Some(reference), &item, content, None)?;
+        self.save(key, hash, Some(reference), &item, content, None)?;
         lost.inspect(|item| self.inner.report_losses(item, None));
-        Ok(reference)
+        Ok(())
     }
 }
 
@@ -180,14 +177,6 @@ impl StoreCore {
     pub(super) fn stored_at(&self, expires_at: u64) -> Stamp {
         self.time().minus_ms((self.clock.now_ms() + TOMBSTONE_GRACE_MS).saturating_sub(expires_at))
     }
-
-    /// How long before its expiry a tombstone may be freed now. The expiry assumes the longest grace period.
-    fn tombstones_early_ms(&self) -> u64 {
-        match self.area.table().tombstone_grace_ms.load(Ordering::Relaxed) {
-            0 => 0,
-            grace_ms => TOMBSTONE_GRACE_MS.saturating_sub(grace_ms),
-        }
-    }
 }
 
 impl Store {
@@ -198,8 +187,7 @@ impl Store {
         let (area, cursor) = (&self.inner.area, self.segment().sweep_cursor());
         let (mut swept, mut stuck, mut seen) = (Swept::default(), Stuck::default(), 0);
         while seen < budget.max(1) {
-            let from = (cursor.load(Ordering::Relaxed) as usize).min(area.bucket_count() / GROUP);
-            let Some(group) = area.groups_from(from).next() else {
+            let Some(group) = area.groups_from(cursor.load(Ordering::Relaxed) as usize).next() else {
                 cursor.store(0, Ordering::Relaxed);
                 self.inner.recount_bytes();
                 swept.round_ended = true;
@@ -207,8 +195,7 @@ impl Store {
             };
             cursor.store(group as u64 + 1, Ordering::Relaxed);
             swept.progress = (1_000 * (group + 1) / (area.bucket_count() / GROUP)) as u32;
-            let (entries, freed) = stuck.lock(&self.inner, group).map_or((0, 0), |mut locked| locked.sweep(group));
-            (seen, swept.freed) = (seen + entries.max(1), swept.freed + freed);
+            seen += stuck.lock(&self.inner, group).map_or(0, |mut locked| locked.sweep(group, &mut swept)).max(1);
         }
         swept
     }
@@ -233,8 +220,7 @@ impl Store {
         let next = now_ms + (interval_ms / PARTS).max(1);
         let won = self.segment().next_sweep_ms().compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed);
         if won.is_ok() {
-            let stats = self.stats();
-            let entries = stats.entries.saturating_add(stats.tombstones);
+            let [entries, _] = self.inner.usage_where(|_| true);
             self.sweep(SWEEP_MIN.max((entries / (PARTS / 2)) as usize));
         }
     }
@@ -243,8 +229,8 @@ impl Store {
     fn forget_expired(&self, key: Key<'_>) -> Result<(), Refusal> {
         let now_ms = self.now_ms();
         self.run_on(key, Room::Own, |LockedKey { shard, at, .. }| {
-            let found = at.filter(|at| !shard.needs_tombstone(*at));
-            found.filter(|at| shard.load(*at).has_expired(now_ms)).inspect(|at| shard.drop_entry(*at));
+            let found = at.filter(|at| !shard.needs_tombstone(*at) && shard.load(*at).has_expired(now_ms));
+            found.inspect(|at| shard.drop_entry(*at));
             Ok(())
         })
     }

@@ -1,8 +1,8 @@
-//! The basic reads and changes of one key: increment, replace, remove, set the expiry. `op` builds on them.
+//! The basic reads and changes of one key: increment, replace, append, swap, remove, set the expiry. `op` builds on
+//! them.
 
 use std::mem::MaybeUninit;
 use std::ops::RangeInclusive;
-use std::sync::atomic::Ordering;
 
 use super::kinds::Write;
 use super::lock_free::count_use;
@@ -12,17 +12,14 @@ use crate::kind::Kind;
 use crate::record::{Diverged, Incarnation, Key, Name, Share, Shares, Stamp, State, Term, canonical_integer};
 use crate::segment::damage::guard;
 use crate::store::memory::item::{Content, Form, Item, expiry_after};
-use crate::store::memory::layout::{ENTRY_HEAD, Meta, shard_of};
+use crate::store::memory::layout::{Meta, shard_of};
 use crate::store::memory::room::Room;
-use crate::store::memory::shard::Locked;
-use crate::store::{Counted, Fail, Loaded, LockedKey, Store, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
+use crate::store::{Counted, Fail, KEEP_TTL, Loaded, LockedKey, Store, TOMBSTONE_GRACE_MS, Ttl, Value, WriteRole};
 
-/// Most attempts of one operation. It makes room between them.
-const ATTEMPTS: usize = 12;
-/// From this attempt on, a write uses scraps instead of evicting more.
-const SCRAPS_FROM_ATTEMPT: usize = 2;
 /// Writes alone raise the uses of an entry up to this. The higher ones are for reads, and for limits that are reached.
 const WRITTEN_USES_MAX: u8 = 5;
+/// A write has reached all hosts after so many milliseconds. A host that lags more gets degraded answers.
+const ARRIVED_AFTER_MS: u64 = 15_000;
 
 impl LockedKey<'_, '_> {
     /// An entry that begins a new incarnation after `old`.
@@ -35,7 +32,7 @@ impl LockedKey<'_, '_> {
                 (term, stamp, None)
             }
             // The write is degraded, or this owner was replaced after it read the table.
-            WriteRole::Owner { .. } | WriteRole::Degraded => {
+            _ => {
                 let at = |old: &Item| old.diverged.map(|_| self.write_over(Some(old), stamp).setting(0));
                 old.map_or((Term::NONE, Stamp::NONE, None), |old| (old.term, old.stamp, at(old)))
             }
@@ -80,8 +77,16 @@ impl LockedKey<'_, '_> {
                 item.flags |= Meta::DIRTY;
             }
             // The write is degraded, or this owner was replaced after it read the table.
-            WriteRole::Owner { .. } | WriteRole::Degraded => item.diverge(self.write_over(Some(item), stamp)),
+            _ => item.diverge(self.write_over(Some(item), stamp)),
         }
+    }
+
+    /// Takes the live counter out of `loaded`, or begins one with the TTL in milliseconds. Errors: NotAnInteger.
+    fn take_counter(&self, loaded: &mut Loaded, ttl_ms: Option<u64>) -> Result<Item, Refusal> {
+        let live = loaded.item.take_if(|item| item.is_live(loaded.now_ms));
+        let item = live
+            .unwrap_or_else(|| self.new_incarnation(loaded.item.as_ref(), Form::Counter, loaded.expiry_after(ttl_ms)));
+        if item.is_counter() { Ok(item) } else { Err(Refusal::NotAnInteger) }
     }
 
     /// Applies or refuses each delta separately and passes its result to `each`. Errors (nothing changed): the value is
@@ -92,15 +97,9 @@ impl LockedKey<'_, '_> {
         ttl_ms: Option<u64>,
         mut each: impl FnMut(Result<i64, Refusal>),
     ) -> Result<Counted, Fail> {
-        let Loaded { item: found, now_ms } = self.open();
-        let live = found.as_ref().is_some_and(|item| item.is_live(now_ms));
-        let (mut item, old) = match found {
-            Some(item) if live => (item, None),
-            old => (self.new_incarnation(old.as_ref(), Form::Counter, expiry_after(now_ms, ttl_ms)), old),
-        };
-        if !item.is_counter() {
-            return Err(Refusal::NotAnInteger.into());
-        }
+        let mut loaded = self.open();
+        let live = loaded.live().is_some();
+        let mut item = self.take_counter(&mut loaded, ttl_ms)?;
         self.shard.may_count_as_limit = !live && ttl_ms.is_some() && self.new_kind.is_none();
         if self.shard.may_count_as_limit && self.shard.counts_as_limit {
             item.kind = Kind::Limit;
@@ -123,7 +122,7 @@ impl LockedKey<'_, '_> {
             incarnation: item.incarnation,
             created: !live,
             is_limit: item.kind == Kind::Limit,
-            ttl_ms: item.ttl_ms(now_ms),
+            ttl_ms: item.ttl_ms(loaded.now_ms),
         };
         if !any {
             self.explains_refusal = live;
@@ -147,7 +146,7 @@ impl LockedKey<'_, '_> {
         } else {
             self.write_with(&item, Content::Keep)?;
         }
-        self.report_expired(old.as_ref());
+        self.report_expired(loaded.item.as_ref());
         Ok(counted)
     }
 
@@ -177,13 +176,9 @@ impl LockedKey<'_, '_> {
         bounds: &RangeInclusive<i64>,
         ttl_ms: Option<u64>,
     ) -> Result<Option<i64>, Fail> {
-        let loaded = self.open();
+        let mut loaded = self.open();
         let is_live = loaded.live().is_some();
-        let begin = || self.new_incarnation(loaded.item.as_ref(), Form::Counter, loaded.expiry_after(ttl_ms));
-        let mut item = loaded.live().map_or_else(begin, Item::clone);
-        if !item.is_counter() {
-            return Err(Refusal::NotAnInteger.into());
-        }
+        let mut item = self.take_counter(&mut loaded, ttl_ms)?;
         let Some(value) = item.total().checked_add(by).filter(|sum| bounds.contains(sum)) else {
             self.explains_refusal = is_live;
             return Ok(None);
@@ -200,14 +195,6 @@ impl LockedKey<'_, '_> {
         }
         self.write(&item)?;
         Ok(Some(value))
-    }
-
-    /// One increment. Errors (nothing changed): those of `increment`, and overflow.
-    fn increment_by(&mut self, by: i64, ttl_ms: Option<u64>) -> Result<Counted, Fail> {
-        let mut result = Ok(0);
-        let counted = self.increment(&[by], ttl_ms, |each| result = each)?;
-        result?;
-        Ok(counted)
     }
 
     pub fn replace(&mut self, value: &[u8], ttl_ms: Option<u64>) -> Result<(), Fail> {
@@ -250,8 +237,10 @@ impl LockedKey<'_, '_> {
         item.uses = loaded.live().map_or(0, |live| live.uses.max((live.uses + 1).min(WRITTEN_USES_MAX)));
         let is_owners = self.role == WriteRole::Owner { term: item.term } && item.diverged.is_none();
         if is_owners {
-            // See `State::is_first_marker`.
-            if item.kind.shown() == Kind::Marker && (old.is_some() || self.inner.may_have_ended_lately(self.hash)) {
+            // The writes of an earlier holder may still be under way. See `State::is_first_marker`.
+            if item.kind.shown() == Kind::Marker
+                && (old.is_some() || self.inner.may_have_ended_within(self.hash, ARRIVED_AFTER_MS))
+            {
                 item.stamp = self.inner.hlc();
             }
         } else {
@@ -300,9 +289,8 @@ impl LockedKey<'_, '_> {
     pub fn remove(&mut self) -> Result<bool, Fail> {
         let Loaded { item, now_ms } = self.open();
         let Some(mut item) = item else {
-            // Other hosts may have missed the eviction of the key, and still have it.
-            let unsent_ms = self.inner.area.global().unsent_eviction_ms.load(Ordering::Relaxed);
-            if unsent_ms != 0 && now_ms.saturating_sub(unsent_ms) <= TOMBSTONE_GRACE_MS {
+            // Other hosts may have missed the eviction of the key, and still have it. The end of the grace period counts.
+            if self.inner.is_within(&self.inner.area.global().unsent_eviction_ms, TOMBSTONE_GRACE_MS + 1) {
                 self.end_missing()?;
             }
             return Ok(false);
@@ -370,6 +358,52 @@ impl LockedKey<'_, '_> {
         Ok(true)
     }
 
+    /// The value of a live entry as a script reads it. Errors: Busy if the owner has only a placeholder so far.
+    pub fn text_of(&self, item: &Item) -> Result<Vec<u8>, Refusal> {
+        match item.form {
+            Form::Counter => Ok(item.total().to_string().into_bytes()),
+            Form::Placeholder(_) => Err(Refusal::Busy),
+            Form::Bytes(_) | Form::Tombstone => Ok(self.bytes_of(item)),
+        }
+    }
+
+    /// Returns the new length. A missing key is created without an expiry.
+    pub fn append(&mut self, more: &[u8]) -> Result<usize, Fail> {
+        let loaded = self.open();
+        let (mut value, expires_at) = match loaded.live() {
+            Some(item) => (self.text_of(item)?, item.expires_at),
+            None => (Vec::new(), 0),
+        };
+        value.extend_from_slice(more);
+        self.replace_at(Write::Update, &loaded, &value, expires_at)?;
+        Ok(value.len())
+    }
+
+    /// If the value is `expected` (`None`: absent), replaces it with `new` (`None`: deletes it). Returns whether it
+    /// matched.
+    pub fn cas(&mut self, expected: Option<&[u8]>, new: Option<&[u8]>, ttl_ms: Option<u64>) -> Result<bool, Fail> {
+        self.check_len(new.unwrap_or_default())?;
+        let loaded = self.open();
+        let live = loaded.live();
+        let as_expected = match (live, expected) {
+            (Some(item), Some(expected)) => self.text_of(item)? == expected,
+            _ => live.is_none() && expected.is_none(),
+        };
+        if !as_expected {
+            self.explains_refusal = live.is_some();
+        } else if let Some(new) = new {
+            let expires_at = match ttl_ms {
+                Some(KEEP_TTL) => live.map_or(0, |item| item.expires_at),
+                _ => loaded.expiry_after(ttl_ms),
+            };
+            let write = if live.is_some() { Write::Update } else { Write::Claim { expires: expires_at != 0 } };
+            self.replace_at(write, &loaded, new, expires_at)?;
+        } else {
+            self.remove()?;
+        }
+        Ok(as_expected)
+    }
+
     /// Reads under the lock.
     fn value(&self) -> Option<Value<'static>> {
         let item = self.item().filter(|item| item.is_live(self.now_ms()))?;
@@ -394,61 +428,6 @@ impl LockedKey<'_, '_> {
 }
 
 impl Store {
-    /// Runs `attempt` under the lock of the key's shard. On [`Fail::Need`] it does what `room` allows, and retries.
-    pub(crate) fn attempt_for<R>(
-        &self,
-        hash: u64,
-        room: Room,
-        mut attempt: impl FnMut(&mut Locked<'_>) -> Result<R, Fail>,
-    ) -> Result<R, Fail> {
-        let mut tried = 0;
-        let mut takes_scraps = room == Room::Free;
-        let mut counts_as_limit = false;
-        guard(|| {
-            loop {
-                let mut locked = self.inner.lock(shard_of(hash))?;
-                locked.room = room;
-                locked.takes_scraps = takes_scraps;
-                locked.counts_as_limit = counts_as_limit;
-                let result = attempt(&mut locked);
-                let Locked { allocated, has_grown_markers, may_count_as_limit, .. } = locked;
-                drop(locked);
-                let Err(Fail::Need(need)) = result else {
-                    if has_grown_markers {
-                        self.inner.trim_markers(allocated.max(ENTRY_HEAD));
-                    }
-                    if allocated != 0 && room == Room::Own && self.inner.options.clustered {
-                        self.inner.restore_slack(allocated);
-                        self.inner.note_unsent(allocated);
-                    }
-                    return result;
-                };
-                tried += 1;
-                // Scraps join to larger blocks when their neighbours are freed. So a write leaves a few, and evicts instead.
-                let may_evict = takes_scraps || need.is_capped || room == Room::Own && self.inner.slack_used() != 0;
-                // Other writers may take what it frees, so it frees more each time.
-                let bytes = need.bytes + (tried - 1) * (tried - 1) * 128;
-                let has_room =
-                    may_evict && room != Room::Free && tried < ATTEMPTS && self.inner.make_room(need, bytes, room);
-                if !has_room && takes_scraps && may_count_as_limit && need.kind == Kind::Counter {
-                    self.inner.count_counter_as_limit();
-                    counts_as_limit = true;
-                    takes_scraps = false;
-                    tried = 0;
-                    continue;
-                }
-                if !has_room && takes_scraps {
-                    // A load reports what it has left out by itself.
-                    if room != Room::Free {
-                        self.inner.count_refusal(need.kind);
-                    }
-                    return Err(Refusal::MemoryFull.into());
-                }
-                takes_scraps |= !has_room || tried >= SCRAPS_FROM_ATTEMPT;
-            }
-        })?
-    }
-
     /// Adds `by`. A missing or expired key becomes a counter of `by` with the TTL (milliseconds, above 0); a live one
     /// keeps its expiry. Errors (nothing changed): NotAnInteger, Overflow, MemoryFull, Busy.
     pub fn incr(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
@@ -458,14 +437,21 @@ impl Store {
     /// The part of [`Self::incr`] that needs no lock. `None`: nothing changed, and [`Self::incr_locked`] must decide.
     #[inline(always)]
     pub fn try_incr(&self, key: Key<'_>, by: i64, role: WriteRole) -> Option<Counted> {
-        self.inner.try_increment(key, self.inner.area.hash(key), role, |_, value, _| {
-            Some((value.checked_add(by)?, Meta::USE))
-        })
+        self.inner.try_increment(key, role, |_, value, _| Some((value.checked_add(by)?, Meta::USE)))
     }
 
-    /// Like [`Self::incr`], under the shard's lock.
-    pub fn incr_locked(&self, key: Key<'_>, by: i64, ttl_ms: Option<u64>, role: WriteRole) -> Result<Counted, Refusal> {
-        self.change(key, role, None, |locked| locked.increment_by(by, ttl_ms))
+    /// Like [`Self::incr_as`], under the shard's lock.
+    pub fn incr_locked(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        by: i64,
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<Counted, Refusal> {
+        let mut total = Ok(0);
+        let counted = self.change(key, role, kind, |locked| locked.increment(&[by], ttl_ms, |each| total = each))?;
+        total.and(Ok(counted))
     }
 
     /// Like [`Self::incr`]. A counter that it creates gets `kind`.
@@ -477,8 +463,7 @@ impl Store {
         ttl_ms: Option<u64>,
         role: WriteRole,
     ) -> Result<Counted, Refusal> {
-        let with_lock = || self.change(key, role, kind, |locked| locked.increment_by(by, ttl_ms));
-        self.try_incr(key, by, role).map_or_else(with_lock, Ok)
+        self.try_incr(key, by, role).map_or_else(|| self.incr_locked(kind, key, by, ttl_ms, role), Ok)
     }
 
     /// Replaces the value; a canonical integer becomes a counter. Always begins a new incarnation. Errors (nothing
@@ -504,14 +489,51 @@ impl Store {
         self.change(key, role, None, |locked| locked.delete())
     }
 
-    /// Sets the time to live (milliseconds, above 0), or removes it. Returns whether the key existed. Errors: Busy.
-    pub fn expire(&self, key: Key<'_>, ttl_ms: Option<u64>, role: WriteRole) -> Result<bool, Refusal> {
-        self.change(key, role, None, |locked| locked.set_expiry(ttl_ms))
+    /// If the key still has the bytes `held` of incarnation `now`, restores the `bytes` of `before` and returns `true`. The
+    /// write has the same id on every host that makes it, and gets `kind`. Errors (nothing changed): MemoryFull, Busy.
+    pub fn restore(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        [before, now]: [Incarnation; 2],
+        [bytes, held]: [&[u8]; 2],
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        // A counter cannot return to an earlier incarnation. Two different new ones would add up.
+        let has_counter = canonical_integer(bytes).or(canonical_integer(held)).is_some();
+        let before = if has_counter { Incarnation { origin: now.origin.wrapping_add(1), ..now } } else { before };
+        self.change(key, role, kind, |locked| {
+            locked.is_undo = true;
+            let loaded = locked.open();
+            let is_held = |item: &Item| !item.is_counter() || locked.text_of(item).is_ok_and(|it| it == held);
+            let is_same = loaded.live().is_some_and(|it| it.incarnation == now && !it.is_remnant() && is_held(it));
+            if is_same {
+                locked.replace_in(&loaded, bytes, loaded.expiry_after(ttl_ms), Some(before))?;
+            }
+            Ok(is_same)
+        })
+    }
+
+    /// For an undo that cannot [restore](Self::restore) an incarnation: replaces `held` with `before`. `None` stands for
+    /// an absent key. Returns whether it matched. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
+    pub fn swap_back(
+        &self,
+        kind: Option<Kind>,
+        key: Key<'_>,
+        [held, before]: [Option<&[u8]>; 2],
+        ttl_ms: Option<u64>,
+        role: WriteRole,
+    ) -> Result<bool, Refusal> {
+        self.change(key, role, kind, |locked| {
+            locked.is_undo = true;
+            locked.cas(held, before, ttl_ms)
+        })
     }
 
     /// Reads the local copy and calls `f` with it, no lock held; `None`: absent or expired. Errors: Busy.
     pub fn read<R>(&self, key: Key<'_>, f: impl FnOnce(Value<'_>) -> R) -> Result<Option<R>, Refusal> {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         let mut short = [const { MaybeUninit::uninit() }; _];
         if let Ok(value) = self.inner.peek_value(key, hash, &mut short) {
             return Ok(value.map(f));
@@ -526,7 +548,7 @@ impl Store {
 
     /// The local copy's time to live. Errors: Busy.
     pub fn ttl(&self, key: Key<'_>) -> Result<Ttl, Refusal> {
-        let expiry = self.inner.peek_expiry(key, self.inner.area.hash(key)).or_else(|_| {
+        let expiry = self.inner.peek_expiry(key).or_else(|_| {
             self.run_on(key, Room::Own, |locked| {
                 Ok(locked.item().filter(|item| !item.is_tombstone()).map(|item| item.expires_at))
             })

@@ -11,8 +11,8 @@ use crate::kind::Kind;
 use crate::record::{Key, Lane};
 use crate::store::memory::entry::is_moderate;
 use crate::store::memory::item::is_lasting;
-use crate::store::memory::layout::{EntryRef, Meta, PIECE_HEAD, Shape, pair, shard_of, unpair};
-use crate::store::{Counted, StoreCore, Value, WriteRole};
+use crate::store::memory::layout::{EntryRef, Meta, Shape, pair, shard_of, unpair};
+use crate::store::{Counted, Store, StoreCore, Value, WriteRole};
 
 /// A longer chain is walked under the lock, because concurrent changes may have sent the reader into another list.
 const STEPS: usize = 48;
@@ -83,10 +83,10 @@ impl StoreCore {
     pub(crate) fn try_increment(
         &self,
         key: Key<'_>,
-        hash: u64,
         role: WriteRole,
         mut next: impl FnMut(EntryRef<'_>, i64, Option<u64>) -> Option<(i64, u64)>,
     ) -> Option<Counted> {
+        let hash = self.area.hash(key);
         let Seen { entry, meta: first, shape, .. } = self.look(key, hash).ok()??;
         let (cell, incarnation) = (entry.pair, entry.incarnation());
         let mut set = self.flags(Meta::OWN | Meta::DIRTY);
@@ -148,7 +148,7 @@ impl StoreCore {
     #[inline(never)]
     fn announce(&self, key: Key<'_>, hash: u64, news: Meta) {
         self.hint(self.area.bucket_of(hash), news);
-        if news.has(Meta::PENDING) {
+        if news.is_pending() {
             self.count_pending(false, true);
             self.count_degraded(key);
         }
@@ -160,7 +160,7 @@ impl StoreCore {
         let Some(seen) = self.look(key, hash)? else { return Ok(None) };
         let (value, meta) = unpair(seen.entry.pair.load(Ordering::Acquire));
         let is_whole = seen.seq & 1 == 0 || seen.meta.0 & (Meta::COUNTER | Meta::PINNED) == Meta::COUNTER;
-        let is_valid = is_whole && meta.has(Meta::LIVE) && meta.has_revision_of(seen.meta);
+        let is_valid = is_whole && meta.is_live() && meta.has_revision_of(seen.meta);
         if is_valid { Ok(Some((value, Seen { meta, ..seen }))) } else { Err(Unsure) }
     }
 
@@ -185,27 +185,29 @@ impl StoreCore {
     #[inline]
     fn peek_bytes<'s>(&self, chain: u32, value: u64, short: &'s mut Short) -> Option<&'s [u8]> {
         let len = usize::try_from(value).ok().filter(|len| (1..=SHORT * 8).contains(len))?;
-        let words = &mut short[..len.div_ceil(8)];
-        let mut head = [MaybeUninit::uninit()];
-        let is_read = self.area.read_words(chain, 0, &mut head) && self.area.read_words(chain, PIECE_HEAD, words);
-        // SAFETY: if `is_read`, `read_words` has initialised `head` and `words`. Any bit pattern is a valid byte.
-        unsafe {
-            let whole = is_read && head[0].assume_init() == (len as u64) << 32;
-            whole.then(|| std::slice::from_raw_parts(words.as_ptr().cast::<u8>(), len))
+        // A piece this short fits into the words of an entry.
+        let [head, data @ ..] = self.area.entry(chain)?.words;
+        if head.load(Ordering::Relaxed) != (len as u64) << 32 {
+            return None;
         }
+        for (word, cell) in short.iter_mut().zip(&data[..len.div_ceil(8)]) {
+            word.write(cell.load(Ordering::Relaxed));
+        }
+        // SAFETY: `len` fits into `short`, so the loop has initialised `len` bytes. Any bit pattern is a valid byte.
+        Some(unsafe { std::slice::from_raw_parts(short.as_ptr().cast(), len) })
     }
 
-    /// [`Store::is_pending`](crate::store::Store::is_pending) without the lock. `None`: take it.
+    /// [`Store::is_pending`] without the lock. `None`: take it.
     #[inline]
     pub(crate) fn peek_pending(&self, key: Key<'_>, hash: u64) -> Option<bool> {
         let seen = self.look(key, hash).ok()?;
-        Some(seen.is_some_and(|it| it.meta.has(Meta::PENDING) || it.shape.has(Shape::DIVERGED)))
+        Some(seen.is_some_and(|it| it.meta.is_pending() || it.shape.is_diverged()))
     }
 
     /// Reads an expiry without the lock. It may have passed; 0: none.
     #[inline]
-    pub(crate) fn peek_expiry(&self, key: Key<'_>, hash: u64) -> Quick<u64> {
-        Ok(self.peek(key, hash)?.map(|(_, seen)| seen.shape.expires_at()))
+    pub(crate) fn peek_expiry(&self, key: Key<'_>) -> Quick<u64> {
+        Ok(self.peek(key, self.area.hash(key))?.map(|(_, seen)| seen.shape.expires_at()))
     }
 }
 
@@ -218,24 +220,25 @@ pub(crate) fn count_use(entry: EntryRef<'_>, value: i64, meta: Meta) {
     }
 }
 
-impl crate::store::Store {
+impl Store {
     /// Counts a read that this host has answered for another, so that eviction spares the key.
     pub fn count_read(&self, key: Key<'_>) {
-        if let Ok(Some((value, seen))) = self.inner.peek(key, self.inner.area.hash(key)) {
+        if let Ok(Some((value, seen))) = self.inner.peek(key, self.hash(key)) {
             count_use(seen.entry, value, seen.meta);
         }
     }
+}
 
+#[cfg(feature = "testing")]
+impl Store {
     /// A value that differs after every change of the key's entry.
-    #[cfg(feature = "testing")]
     pub fn revision(&self, key: Key<'_>) -> Revision {
-        let hash = self.inner.area.hash(key);
+        let hash = self.hash(key);
         let find = || self.inner.lock(shard_of(hash)).ok()?.find(key, hash);
         let reference = if matches!(self.inner.look(key, hash), Ok(None)) { None } else { find() };
         reference.map_or(Revision::Absent { hash }, |reference| self.revision_at(reference))
     }
 
-    #[cfg(feature = "testing")]
     #[inline]
     fn revision_at(&self, reference: u32) -> Revision {
         let (value, meta) = self.inner.area.checked_entry(reference).halves();
@@ -243,7 +246,6 @@ impl crate::store::Store {
     }
 
     /// Whether the key of `known` surely has that revision still. It needs no look at the key.
-    #[cfg(feature = "testing")]
     #[inline]
     pub fn is_current(&self, known: Revision) -> bool {
         match known {

@@ -8,7 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::error::Refusal;
 use crate::record::{Key, Stamp};
 use crate::segment::waits::Wakeup;
-use crate::store::memory::item::{Form, Item};
+use crate::store::memory::item::Item;
 use crate::store::memory::room::Room;
 use crate::store::{LockedKey, Store, StoreCore};
 
@@ -43,19 +43,19 @@ impl Versioned {
 impl StoreCore {
     #[inline]
     pub(crate) fn wakeup(&self, hash: u64) -> &Wakeup {
-        self.area.segment().annex().waits.wakeup(hash)
+        self.area.annex().waits.wakeup(hash)
     }
 }
 
 impl Store {
     /// From this number on, this host has no place of the semaphore `key`.
     pub fn semaphore_width(&self, key: Key<'_>) -> u32 {
-        self.annex().widths.get(self.inner.area.hash(key))
+        self.annex().widths.get(self.hash(key))
     }
 
     /// The futex that each change of the key wakes.
     pub fn wakeup(&self, key: Key<'_>) -> &Wakeup {
-        self.inner.wakeup(self.inner.area.hash(key))
+        self.inner.wakeup(self.hash(key))
     }
 
     /// The key's state, for a caller that knows the version `last`. Bytes have the stamp of their write. Other states
@@ -69,17 +69,13 @@ impl Store {
                 let version = if assigns { locked.assign(0, ABSENT, last.max(deleted << 1)) } else { 0 };
                 return Ok(Versioned { version, ..Versioned::default() });
             };
-            let total = (item.is_counter()).then(|| item.total());
+            let total = item.is_counter().then(|| item.total());
             let words = [item.incarnation.stamp.to_bits(), item.incarnation.origin, total.unwrap_or(0) as u64];
             let fingerprint = xxh3_64(words.map(u64::to_le_bytes).as_flattened());
             // The incarnation of a session is no time.
             let written = if total.is_some() || key.is_session() { 0 } else { item.incarnation.stamp.to_bits() << 1 };
             let version = if assigns { locked.assign(fingerprint, written, last) } else { written };
-            let value = match item.form {
-                _ if version <= last => None,
-                Form::Bytes(_) => Some(locked.bytes_of(&item)),
-                _ => total.map(|total| total.to_string().into_bytes()),
-            };
+            let value = if version > last { locked.text_of(&item).ok() } else { None };
             Ok(Versioned { version, fingerprint, value, ttl_ms: item.expires_at.checked_sub(now_ms) })
         })
     }
@@ -92,8 +88,8 @@ impl LockedKey<'_, '_> {
         let hash = self.hash as u32;
         let fingerprint = fingerprint as u32;
         let cells = &self.segment.annex().waits.versions[self.shard.index];
-        let rank = |at: &usize| (cells[*at].key.load(Relaxed) != hash, cells[*at].version.load(Relaxed));
-        let cell = &cells[(0..cells.len()).min_by_key(rank).unwrap_or(0)];
+        let cell =
+            cells.iter().min_by_key(|it| (it.key.load(Relaxed) != hash, it.version.load(Relaxed))).unwrap_or(&cells[0]);
         let given = if cell.key.load(Relaxed) == hash { cell.version.load(Relaxed) } else { 0 };
         let new = self.inner.hlc().to_bits() << 1 | own & ABSENT;
         let least = if least < new { least } else { 0 }.max(ABSENT + 1);
