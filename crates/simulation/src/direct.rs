@@ -1,4 +1,4 @@
-//! PHP threads that ask owners themselves: what `bridge::direct` does over TCP. They live as long as their host's node here.
+//! PHP threads that ask owners themselves: what `bridge::transport::direct` does over TCP. They live as long as their host's node here.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;

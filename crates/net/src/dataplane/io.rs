@@ -13,8 +13,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
 use crate::buffer::consume;
 use crate::seal::DecryptError;
-use crate::wire::hello::HELLO_LEN_MAX;
-use crate::wire::hello::HelloRefused;
+use crate::wire::hello::{HELLO_LEN_MAX, HelloRefused};
 use crate::wire::{Frame, WireError, decode_frame};
 
 /// Bytes reserved for one read.

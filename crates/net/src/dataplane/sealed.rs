@@ -56,7 +56,8 @@ impl<S: Stream> Channel<S> {
     pub(super) async fn call(mut stream: S, seals: Option<&Seals>) -> Result<Self, ConnectionError> {
         let Some(seals) = seals else { return Ok(Self::plain(stream)) };
         let keys = seals.now();
-        let (opening, bytes) = Handshake::new(keys.channel.first().ok_or(DecryptError)?, Algorithm::fastest());
+        // Every release knows this opening, so an older host can still say what is wrong.
+        let (opening, bytes) = Handshake::new(keys.channel.first().ok_or(DecryptError)?, Algorithm::ChaCha);
         stream.write_all(&bytes).await?;
         let mut answered = [0; ANSWER_LEN];
         match stream.read_exact(&mut answered).await {

@@ -120,7 +120,6 @@ struct ServerShared {
     seals: Option<Arc<Seals>>,
     limits: Limits,
     handler: Arc<dyn Handler>,
-
     log_throttle: Mutex<KeyedLogThrottle<Caller>>,
 }
 

@@ -8,10 +8,10 @@
 //! | cause | decided in |
 //! |---|---|
 //! | the host has not joined, and the slot has no owner | [`route`] |
-//! | the owner has left the view, or its circuit breaker is open (`Peers::open`) | [`route`] |
+//! | the owner has left the view, or its circuit breaker is open (`Peers::open_breaker`) | [`route`] |
 //! | this host's node is dead or paused | [`route`] |
-//! | the owner holds no lease (`node::status`), or the slot moved mid-call | the owner's [`still_holds_lease`] |
-//! | the call got [no reply](kv_store::error::NoReply) | `Router::decide_as`, `SegmentAccess::ask_node`, `SegmentAccess::ask_on` |
+//! | the owner holds no lease (`node::tasks::status`), or the slot moved mid-call | the owner's [`still_holds_lease`] |
+//! | the call got [no reply](kv_store::error::NoReply) | `Router::decide_as`, `SegmentAccess::ask_node`, `SegmentAccess::ask_owner` |
 //! | no quorum confirmed a conditional operation | `Router::confirm` |
 //! | a takeover may have lost the key | [`is_unwitnessed`] |
 //! | a read used a copy, or found no bytes | [`route_read`], `Router::read` |

@@ -418,6 +418,7 @@ impl Replicator {
         let vouches = is_last_owner && self.peers.vouches_for(peer);
         let shortage = self.store.shortage_after(added);
         let mut inner = self.inner.lock();
+        // Nothing has awaited since `next` was read, so the entry is still the same.
         let sender = inner.senders.entry(peer.node_id.clone()).or_default();
         if next.is_none() {
             *sender = Sender { generation: peer.generation, ..Sender::default() };

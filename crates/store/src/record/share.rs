@@ -10,7 +10,7 @@ pub(crate) const UNREAD: Stamp = Stamp::from_bits(1);
 /// One life of a key, from creation to delete or expiry: the creation stamp and the segment that created it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
 pub struct Incarnation {
-    /// When it was created. For a session these bits are its version, see `store::session`.
+    /// When it was created. For a session these bits are its version, see `store::ops::session`.
     pub stamp: Stamp,
     /// The segment that created it.
     pub origin: u64,
