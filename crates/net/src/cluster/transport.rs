@@ -120,7 +120,7 @@ impl Transport for UdpTransport {
         Ok(Box::new(GossipSocket {
             socket: tokio::net::UdpSocket::from_std(self.socket.try_clone()?)?,
             cluster_id: self.cfg.cluster_id.clone(),
-            exchange: self.cfg.seals.clone().map(|seals| Exchange::new(seals, crate::fill_random)),
+            exchange: self.cfg.seals.clone().map(|seals| Exchange::new(seals, crate::random::fill)),
             token_since: Instant::now(),
             stats: self.stats.clone(),
             incoming: vec![0; DATAGRAM_MAX],

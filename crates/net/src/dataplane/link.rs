@@ -22,7 +22,8 @@ use tokio::time::{sleep, timeout};
 use super::age::{ClockSender, DelayEstimator};
 use super::io::{ConnectionError, Stream, poll_read, poll_write, read_hello, tune, write_all};
 use super::sealed::Channel;
-use super::{Limits, Peer, random, stream_of_node};
+use super::{Limits, Peer, stream_of_node};
+use crate::random;
 use crate::seal::Seals;
 use crate::wire::hello::{HelloRefused, LocalHello, RefusalCode, decode_answer, encode_hello};
 use crate::wire::message::{Request, Response};
@@ -277,7 +278,7 @@ async fn run(target: LinkTarget, shared: Arc<LinkShared>, events: mpsc::Unbounde
                 let _ = events.send(LinkEvent::down(&broken, false));
             }
         }
-        sleep(wait.mul_f64(0.5 + (random() % 1_024) as f64 / 2_048.0)).await;
+        sleep(wait.mul_f64(0.5 + (random::number() % 1_024) as f64 / 2_048.0)).await;
         wait = (wait * 2).min(BACKOFF.1);
     }
 }

@@ -36,6 +36,7 @@ use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
 
 pub use self::io::ConnectionError;
 pub use self::patience::Patience;
+use crate::random;
 use crate::wire::frame_cap;
 use crate::wire::hello::Hello;
 use crate::wire::message::{Request, Response};
@@ -211,19 +212,12 @@ fn peer_pid(socket: BorrowedFd<'_>) -> std::io::Result<i32> {
 
 /// A random stream id for a node.
 fn stream_of_node() -> u64 {
-    random() & !PROCESS_STREAM | 1
+    random::number() & !PROCESS_STREAM | 1
 }
 
 /// A random stream id for a PHP process.
 fn stream_of_process() -> u64 {
-    random() | PROCESS_STREAM
-}
-
-/// A random number.
-fn random() -> u64 {
-    let mut bytes = [0; 8];
-    crate::fill_random(&mut bytes);
-    u64::from_ne_bytes(bytes)
+    random::number() | PROCESS_STREAM
 }
 
 #[cfg(test)]
