@@ -20,7 +20,7 @@ const LAYERS: [(&str, &[&[&str]]); 8] = [
             &["node"],
         ],
     ),
-    ("crates/net/src", &[&["buffer"], &["wire", "seal"], &["cluster", "dataplane"]]),
+    ("crates/net/src", &[&["buffer", "random"], &["wire", "seal"], &["cluster", "dataplane"]]),
     ("crates/request_limits/src", &[&["parse", "variables"], &["rules"], &["request"]]),
     (
         "crates/request_limits/src/parse",
@@ -257,7 +257,8 @@ const PURE: [&str; 7] = [
 #[test]
 fn the_pure_layers_never_await() {
     none("waiting in a pure layer", |path, line| {
-        (line.contains(".await") || line.contains("async ")) && is_in(path, &PURE)
+        let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
+        words.any(|word| ["await", "async"].contains(&word)) && is_in(path, &PURE)
     });
 }
 
