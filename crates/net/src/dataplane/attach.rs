@@ -153,7 +153,7 @@ mod tests {
     #[test]
     fn attach_returns_the_segment_or_a_refusal() {
         let runtime = runtime();
-        let address = UnixAddr::Abstract(format!("ephpm_kv/attach-{}", super::super::random()).into_bytes());
+        let address = UnixAddr::Abstract(format!("ephpm_kv/attach-{}", crate::random::number()).into_bytes());
         assert!(matches!(ask(&address), Attached::NoListener));
         let made = Descriptors::create(1 << 16).unwrap();
         let name = made.describe().unwrap();

@@ -13,6 +13,7 @@ use super::*;
 use crate::dataplane::ConnectionError;
 use crate::dataplane::UnixAddr;
 use crate::dataplane::client_blocking::{Blocking, RemoteNode};
+use crate::random;
 use crate::wire::hello::RefusalCode;
 
 /// A node on a Unix socket, in a thread with a runtime of its own.
@@ -25,7 +26,7 @@ struct Host {
 
 impl Host {
     fn start() -> Self {
-        let name = format!("ephpm_kv-test-{}-{:016x}", std::process::id(), random()).into_bytes();
+        let name = format!("ephpm_kv-test-{}-{:016x}", std::process::id(), random::number()).into_bytes();
         let listener = StdUnixListener::bind_addr(&StdUnixAddr::from_abstract_name(&name).unwrap()).unwrap();
         Self::serve(UnixAddr::Abstract(name), listener)
     }
@@ -131,7 +132,7 @@ fn a_process_that_is_not_the_node_is_not_shown_the_token() {
 
 #[test]
 fn connecting_fails_without_a_listener_or_an_answer() {
-    let nobody = UnixAddr::Abstract(format!("ephpm_kv-nobody-{:x}", random()).into_bytes());
+    let nobody = UnixAddr::Abstract(format!("ephpm_kv-nobody-{:x}", random::number()).into_bytes());
     let connect =
         |address, timeout| Blocking::connect(address, std::process::id(), &local("node"), limits().frame_max, timeout);
     match connect(&nobody, TIMEOUT) {
