@@ -9,9 +9,11 @@ use super::run::Run;
 use super::run::chronicle::Size;
 use super::visitors::{Visit, Visitor};
 
-/// No request waits longer than this for its session after the last fault. An attempt to connect that began before the
-/// heal takes a second of it.
-const WAIT_MAX_MS: u64 = 1_200;
+/// No request waits longer than this for its session once all hosts reach each other.
+const WAIT_MAX_MS: u64 = 200;
+
+/// An attempt to connect that began before the heal takes so long.
+const CONNECT_MS: u64 = 1_000;
 
 pub fn check(run: &Run, verdict: &mut Verdict) {
     for visitor in &run.visitors {
@@ -23,7 +25,9 @@ pub fn check(run: &Run, verdict: &mut Verdict) {
 }
 
 fn waits(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
-    let is_late = |visit: &&Visit| visit.opened.is_some_and(|(at, _)| at > visit.at.max(run.plan.heal) + WAIT_MAX_MS);
+    // A connection that has stood through a cut stays silent until the simulated kernel sends again.
+    let reachable_at = |visit: &Visit| (visit.at.max(run.plan.heal) + CONNECT_MS).max(run.chronicle.disturbed_at);
+    let is_late = |visit: &&Visit| visit.opened.is_some_and(|(at, _)| at > reachable_at(visit) + WAIT_MAX_MS);
     let late = visitor.visits.iter().find(is_late);
     verdict.violations.extend(late.map(|visit| format!("session {}: waited too long: {visit:?}", visitor.id)));
 }

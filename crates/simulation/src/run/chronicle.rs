@@ -92,6 +92,8 @@ pub struct Chronicle {
     /// A leaving node has closed before it could know of any member that stays.
     pub has_cluster_stopped: bool,
     pub flags: Flags,
+    /// When a host was last paused, or the network last held something back.
+    pub disturbed_at: u64,
     settled_at: Vec<u64>,
     unsettled_at: u64,
     stretch: Stretch,
@@ -134,7 +136,10 @@ impl Run {
             return;
         }
         let is_disturbed = self.is_disturbed();
-        self.chronicle.stretch.is_disturbed |= is_disturbed;
+        if is_disturbed {
+            self.chronicle.stretch.is_disturbed = true;
+            self.chronicle.disturbed_at = self.now;
+        }
         if is_disturbed || !self.looks_settled() {
             self.chronicle.unsettled_at = self.now;
         } else if self.now >= self.chronicle.unsettled_at + SETTLED_AFTER_MS {
