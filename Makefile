@@ -97,9 +97,10 @@ phpt: $(MODULE)
 	@scripts/phpt.sh
 
 ## library: test the PHP library and the polyfill
-# Tests the PHP library against the frameworks' own code, and tests the polyfill.
-library: setup-test $(MODULE)
-	@scripts/library.sh
+# Tests the PHP library against the frameworks' own code, and tests the polyfill. It uses the module of the tests.
+library: TEST_MODULES = $(CURDIR)/target/testing-modules
+library: test-module
+	@PHPT_MODULES=$(TEST_MODULES) EPHPM_KV_SO=$${EPHPM_KV_SO:-$(TEST_MODULES)/ephpm_kv.so} scripts/library.sh
 
 ## compat: run the tests of released versions against today's code
 # Runs the phpt suites and library tests of 0.2.0 and each later release, from git, against today's module and library.

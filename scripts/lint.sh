@@ -1,10 +1,12 @@
 #!/usr/bin/env bash
-# Checks formatting, clippy's lints and the syntax of every script. Then lints the PHP and shell files.
+# Checks formatting, lints the PHP, shell and Rust files, and checks the syntax of every script.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 cargo fmt --all --check
 cargo fmt --manifest-path tests/fuzz/Cargo.toml --check
 cargo fmt --manifest-path tests/orders/Cargo.toml --all --check
+# This takes seconds, and clippy can take minutes.
+scripts/lint-scripts.sh
 cargo clippy --profile test --locked --workspace --all-targets --features testing,porcupine -- -D warnings
 # Only `make orders` runs these models, and their stand-ins for atomics must follow the store.
 CARGO_TARGET_DIR=$PWD/target/orders cargo check --locked --tests --manifest-path tests/orders/Cargo.toml
@@ -16,6 +18,5 @@ for file in scripts/*.sh .ci/run; do
 done
 # ext/ calls this one, also where there is no bash.
 sh -n scripts/build.sh
-scripts/lint-scripts.sh
 tests/lint.sh
 echo 'lint: clean'
