@@ -3,18 +3,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kv_net::dataplane::link::InFlight;
 use kv_net::wire::message::{Call, DirectCalls, Keeps, Reply, Request, Response};
 use kv_store::error::NoReply::NotApplied;
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::record::{KeyBuf, KeyState, State, Term};
 use kv_store::store::{Applied, Op, Outcome};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::{REDIRECTS_MAX, Router, Target};
 use crate::direct::PART_FOR_OTHERS;
 use crate::wait::{Deadline, Urgency};
 
-/// Most members that are asked for a key's bytes one after the other.
+/// Most members that are asked for a key's bytes.
 const ASKED_MAX: usize = 8;
 
 /// The reply to a read that found `state`.
@@ -124,8 +125,8 @@ impl Router {
             return read_reply(here, true);
         }
         let (mut best, placeholder) = if enough { (here, None) } else { (None, here) };
-        for node_id in self.replicator.likely_holders(call.key.slot(), ASKED_MAX) {
-            let Some(copy) = self.fetch(&node_id, &call.key, deadline).await else { continue };
+        for asked in self.ask_for_copies(&call.key) {
+            let Some(copy) = copy_by(deadline, asked).await else { continue };
             // Skip a value that is older than the placeholder.
             let wanted =
                 |placeholder: &State| placeholder.has_same_bytes(&copy.state) || copy.state.comes_after(placeholder);
@@ -146,8 +147,8 @@ impl Router {
     pub(super) async fn fetch_missing_bytes(&self, key: &KeyBuf, deadline: Instant) {
         // A busy shard refuses the operation, too.
         let lacks = || self.store.lacks_bytes(key.as_key()) == Ok(true);
-        for node_id in self.replicator.likely_holders(key.slot(), ASKED_MAX) {
-            let Some(copy) = self.fetch(&node_id, key, deadline).await else { continue };
+        for asked in self.ask_for_copies(key) {
+            let Some(copy) = copy_by(deadline, asked).await else { continue };
             // If the key has ended meanwhile, the copy must not bring it back.
             if lacks() {
                 self.store.apply_copy(&copy, false);
@@ -158,13 +159,18 @@ impl Router {
         }
     }
 
-    async fn fetch(&self, node_id: &str, key: &KeyBuf, deadline: Instant) -> Option<KeyState> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left < Duration::from_millis(1) || !self.peers.is_reachable(node_id) {
-            return None;
-        }
-        let request = Request::Fetch { keys: vec![key.clone()], older: false };
-        let Ok(Response::Page { copies, .. }) = self.peers.ask(node_id, request, left).await else { return None };
-        copies.into_iter().next()
+    /// Asks the members that may have `key`, the likeliest first. All requests leave at once, so that a silent member
+    /// does not use up the time of the others.
+    fn ask_for_copies(&self, key: &KeyBuf) -> Vec<InFlight> {
+        let holders = self.replicator.likely_holders(key.slot(), ASKED_MAX);
+        let reachable = holders.iter().filter(|node_id| self.peers.is_reachable(node_id));
+        let request = || Request::Fetch { keys: vec![key.clone()], older: false };
+        reachable.flat_map(|node_id| self.peers.send(node_id, request())).collect()
     }
+}
+
+/// The copy in a holder's answer. One that has arrived counts even after the `deadline`.
+async fn copy_by(deadline: Instant, asked: InFlight) -> Option<KeyState> {
+    let Ok(Ok(Response::Page { copies, .. })) = timeout_at(deadline, asked.answer()).await else { return None };
+    copies.into_iter().next()
 }

@@ -4,14 +4,20 @@ use kv_store::error::SessionRefusal;
 
 use super::stage::{Stage, Traffic, is_placed};
 use super::*;
+use crate::history::Ret;
 use crate::visitors::Data;
 
 impl Stage {
     /// No host runs yet. The key is the session of the one visitor.
     pub fn with_a_visitor() -> Self {
-        let mut stage = Self::empty(3);
+        Self::with_a_visitor_among(&[0, 1, 2])
+    }
+
+    /// The same for these hosts, in the placement order of the session.
+    fn with_a_visitor_among(order: &[HostIndex]) -> Self {
+        let mut stage = Self::empty(order.len());
         let mut visitors = (0..10_000).map(|seed| Visitor::new(Random::new(seed)));
-        let visitor = visitors.find(|it| is_placed(it.session(Use::Value).slot, &[0, 1, 2])).expect("a session of n0");
+        let visitor = visitors.find(|it| is_placed(it.session(Use::Value).slot, order)).expect("a session of n0");
         stage.run.workload.keys[0] = visitor.session(Use::Value);
         stage.run.visitors.push(visitor);
         stage
@@ -80,4 +86,19 @@ fn an_owner_that_has_restarted_empty_does_not_answer_for_a_silent_replica() {
     stage.until("n2 has lost n1", |it| it.sees(2, 1).is_none());
     stage.until("the new n0 answers", |it| it.sees(2, 0) == Some(Phase::Joining) && answers(it));
     assert_eq!(stage.visit(2), Err(SessionRefusal::Unreachable));
+}
+
+/// The first replica has only just fallen silent, so it is still asked.
+#[test]
+fn a_silent_replica_does_not_hide_the_session_of_the_next_one() {
+    let mut stage = Stage::with_a_visitor_among(&[0, 1, 2, 3]);
+    stage.run.world.config.copy_all_max = 3;
+    stage.run.world.config.replicas = 2;
+    stage.bring_up(&[0, 1, 2, 3]);
+    assert_eq!(stage.visit(0), Ok(None));
+    stage.until("n2 has the session", |it| it.state(2).is_some());
+    stage.until("n3 lacks the session", |it| it.state(3).is_none());
+    stage.cut(&[2, 3], &[0, 1], Traffic::All);
+    assert_eq!(stage.call(3, Op::Get { bytes: true }), Ret::Done(true));
+    assert_eq!(stage.visit(3), Ok(Some(Data { writes: 1, request: 0 })));
 }
