@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kv_net::cluster::{Departure, View, Voter, Voters};
+use kv_net::cluster::{Departure, Phase, View, Voter, Voters};
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
@@ -19,6 +19,8 @@ const REPLACED_AFTER: Duration = Duration::from_secs(15);
 pub struct Holders {
     /// The members that have lately been owners or replicas. A new one is that before it is a voter.
     keepers: BTreeMap<Voter, Option<Former>>,
+    /// The members that were last seen joining, and when they left the view. Another host may have seen them ready.
+    joiners: BTreeMap<Voter, Option<Instant>>,
     /// The voters of the last view.
     voters: Voters,
     /// That view had no quorum. A joining member may then get its slots from a provisional owner.
@@ -41,6 +43,16 @@ impl Holders {
             former.get_or_insert(Former { since: facts.now, copy_all_max });
         }
         self.keepers.extend(view.owners_eligible().iter().map(|member| (member.info.voter(), None)));
+        for lost_at in self.joiners.values_mut() {
+            lost_at.get_or_insert(facts.now);
+        }
+        for member in view.other_members() {
+            if member.phase == Phase::Joining {
+                self.joiners.insert(member.info.voter(), None);
+            } else {
+                self.joiners.remove(&member.info.voter());
+            }
+        }
         if self.voters != view.voters {
             let former = std::mem::replace(&mut self.voters, view.voters.clone());
             let current: BTreeSet<Voter> = view.voters.all().collect();
@@ -62,6 +74,7 @@ impl Holders {
 
     fn forget_replaced(&mut self, now: Instant) {
         self.keepers.retain(|_, former| former.as_ref().is_none_or(|it| now - it.since < REPLACED_AFTER));
+        self.joiners.retain(|_, lost_at| lost_at.is_none_or(|at| now - at < REPLACED_AFTER));
         let all = self.all();
         self.left.retain(|voter, _| all.contains(voter));
     }
@@ -100,12 +113,14 @@ impl Holders {
             unheard.retain(|voter| !has_handed_over(voter));
         }
         // Above `copy_all_max` the replicas confirm. They follow from the old owner's view, which this node cannot know.
-        let hosts: BTreeSet<&str> = all.iter().map(|it| it.node_id.as_str()).collect();
+        let lost_joiners = self.joiners.keys().filter(|it| !is_here(it));
+        let hosts: BTreeSet<&str> = all.iter().chain(lost_joiners.clone()).map(|it| it.node_id.as_str()).collect();
+        let missing: BTreeSet<Voter> = unheard.iter().chain(lost_joiners).cloned().collect();
         let bounds = self.keepers.values().flatten().map(|former| former.copy_all_max);
         let lowest_bound = bounds.fold(scope.copy_all_max(), usize::min);
         let may_be_all_keepers = hosts.len() > lowest_bound
-            && unheard.len() > scope.replicas_max()
-            && (scope.replicas_max() == 0 || !are_in_one_of_several_zones(view, &unheard));
+            && missing.len() > scope.replicas_max()
+            && (scope.replicas_max() == 0 || !are_in_one_of_several_zones(view, &missing));
         let sets = || self.former_sets.iter().chain([&view.voters]);
         let may_lack_write = |slot: &u16| may_be_all_keepers || sets().any(|it| it.may_hide_write(*slot, &unheard));
         slots.iter().filter(may_lack_write).collect()

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+use kv_net::cluster::Phase;
 use kv_net::wire::message::Response;
 use kv_store::error::{Cause, NoReply};
 use kv_store::segment::table::Owner;
@@ -12,6 +13,7 @@ use super::announce::MISPLACED_MAX;
 use super::claim::{LATE_QUORUM_TIMEOUT, SILENCE_TIMEOUT};
 use super::*;
 use crate::lease::Lease;
+use crate::replicator::scope::{Rules, Scope};
 use crate::slots::Owners;
 use crate::tests::{gossip, view};
 
@@ -286,4 +288,25 @@ fn a_provisional_takeover_is_taken_back_with_its_term() {
     slots.iter().for_each(|slot| node.segment.annex().provisional.set(slot, true));
     assert_eq!(node.decide(|state, facts| state.return_borrowed(facts)), [(TERM, slots)]);
     assert_eq!(node.decide(|state, facts| state.return_borrowed(facts)), []);
+}
+
+/// Of the voters, `c` is lost. `d` has become a replica of its slots, and only `c` has seen that.
+#[test]
+fn a_lost_host_that_was_last_seen_joining_may_have_been_a_replica() {
+    let rules = Rules { replicas: 1, copy_all_max: 2, is_bounded: true, ..Rules::default() };
+    let is_flagged_after = |others: &str| {
+        let mut node = Node::settled();
+        let mut before = gossip(others);
+        before.peers.iter_mut().skip(2).for_each(|peer| peer.phase = Phase::Joining);
+        node.decide(|state, facts| state.holders.set_view(facts, &view("abc", &before), rules.copy_all_max));
+        node.see("b");
+        let heard = ["b".to_owned()].into();
+        let slots = node.decide(|state, facts| {
+            let scope = Scope::of(facts.view, rules);
+            state.holders.unwitnessed(facts, facts.view, &heard, &[].into(), &scope, &SlotSet::all())
+        });
+        !slots.is_empty()
+    };
+    assert!(!is_flagged_after("bc"));
+    assert!(is_flagged_after("bcd"));
 }
