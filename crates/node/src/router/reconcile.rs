@@ -1,6 +1,8 @@
 //! Exchanges copies of a session between reachable hosts while it has no owner. A request then sees the previous
 //! request's write, even if that ran on another host.
 
+use std::collections::VecDeque;
+
 use kv_net::cluster::Phase;
 use kv_net::wire::message::{Request, Response};
 use kv_store::error::Cause;
@@ -43,12 +45,13 @@ impl Router {
                 _ = self.peers.send(&client.info.node_id, Request::Offer(vec![copy.clone()]));
             }
         }
+        // A host without a copy may take only a diverged write. That must meet the newer copies that came before it.
+        let mut untaken = VecDeque::new();
         while let Some(Ok(answer)) = asked.join_next().await {
             match answer {
                 (Some(Ok(Response::Page { copies, .. })), _) => {
-                    for copy in &copies {
-                        _ = self.replicator.take_session(copy);
-                    }
+                    copies.into_iter().for_each(|copy| untaken.push_front(copy));
+                    untaken.retain(|copy| !self.replicator.take_session(copy));
                 }
                 (None | Some(Err(Unknown(Cause::TimedOut))), Some(index)) => self.peers.timed_out(index),
                 _ => {}
