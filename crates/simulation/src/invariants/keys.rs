@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use kv_store::record::{Body, Incarnation, Name, Share, Stamp, State};
+use kv_store::record::{Body, Incarnation, Name, Share, Stamp, State, WriteId};
 use kv_store::store::{Op, counter_value};
 
 use super::super::history::{Ret, Use};
@@ -38,6 +38,8 @@ struct KeyHistory {
     deletes: BTreeMap<u64, Vec<State>>,
     /// By incarnation: the stamps with which owners have written it.
     stamps: BTreeMap<Incarnation, BTreeSet<Stamp>>,
+    /// When any host first had each write or delete.
+    first_seen: BTreeMap<WriteId, u64>,
 }
 
 #[derive(Clone, Debug)]
@@ -227,12 +229,19 @@ impl Check<'_> {
             // It has dropped the copies of a slot that it does not keep, so it knows of no delete.
             self.history.deletes.remove(&self.run.origin(change.place));
         }
-        let Some(state) = entry.state.as_ref().filter(|_| !entry.is_returning) else { return };
+        let Some(state) = entry.state.as_ref() else { return };
+        let first_seen = &mut self.history.first_seen;
+        let written_at = *first_seen.entry(state.write_id()).or_insert(self.run.now());
+        if entry.is_returning {
+            return;
+        }
         let deletes = self.history.deletes.entry(self.run.origin(change.place)).or_default();
         // A counter of another incarnation has increments that the delete has not seen.
         let ends = |delete: &&State| {
             delete.comes_after(state) && (state.byte_len().is_some() || state.incarnation == delete.incarnation)
         };
+        // Terms and stamps do not order the writes of two clusters.
+        let is_later = |delete: &&State| first_seen[&delete.write_id()] >= written_at;
         match state.diverged {
             Some(_) => {}
             None if state.is_tombstone() => deletes.push(state.clone()),
@@ -241,7 +250,7 @@ impl Check<'_> {
                 stamps.insert(state.stamp);
                 // The tombstone of an expiry has the stamp of its state. A cut-off owner may have extended that in time.
                 let is_extended = |end: &&State| stamps.contains(&end.stamp) && stamps.last() > Some(&end.stamp);
-                if let Some(delete) = deletes.iter().find(|it| ends(it) && !is_extended(it)) {
+                if let Some(delete) = deletes.iter().find(|it| ends(it) && is_later(it) && !is_extended(it)) {
                     let what = format!("n{} has {state:?} after {delete:?}", change.place);
                     self.fail(Invariant::DeleteStays, what);
                 }
