@@ -131,7 +131,10 @@ impl Copies {
             mirror.read(run, host.place, machine, &mut changes);
         }
         for Change { place, key, .. } in &changes {
-            let entries = self.mirrors.iter().flatten().map(|mirror| &mirror.entries[*key]);
+            // A fold takes the readings of the hosts in its view only.
+            let view = run.hosts[*place].process.as_ref().map(|process| process.node.peers.view());
+            let sealed = run.hosts.iter().filter(|host| view.as_ref().is_none_or(|view| view.has(&host.node_id)));
+            let entries = sealed.flat_map(|host| &self.mirrors[host.place]).map(|mirror| &mirror.entries[*key]);
             let known = entries.filter(|entry| !entry.is_returning).flat_map(|entry| &entry.shares);
             let state = self.mirrors[*place].as_ref().and_then(|mirror| mirror.entries[*key].state.as_ref());
             let shares = self.folds.undo(state, known);
