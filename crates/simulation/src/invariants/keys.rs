@@ -241,7 +241,8 @@ impl Check<'_> {
             delete.comes_after(state) && (state.byte_len().is_some() || state.incarnation == delete.incarnation)
         };
         // Terms and stamps do not order the writes of two clusters.
-        let is_later = |delete: &&State| first_seen[&delete.write_id()] >= written_at;
+        let is_of_second_cluster = self.run.chronicle.second_cluster(written_at).is_some();
+        let is_later = |delete: &&State| !is_of_second_cluster || first_seen[&delete.write_id()] >= written_at;
         match state.diverged {
             Some(_) => {}
             None if state.is_tombstone() => deletes.push(state.clone()),
