@@ -81,6 +81,8 @@ pub struct Visitor {
     /// That of its next request.
     pub errand: Errand,
     pub ttl_ms: u64,
+    /// The time between the read and the write of its requests. `None`: each draws its own.
+    pub work_ms: Option<u64>,
     running: Option<Running>,
     next_at: u64,
     random: Random,
@@ -114,7 +116,7 @@ impl Visitor {
     pub fn new(mut random: Random) -> Self {
         let (id, padding) = (format!("v{}", random.between(0, 1 << 40)), *random.pick(&[0, 0, 600]));
         let (errand, ttl_ms) = (Errand::LogIn, 600_000);
-        Self { id, visits: Vec::new(), padding, errand, ttl_ms, running: None, next_at: 0, random }
+        Self { id, visits: Vec::new(), padding, errand, ttl_ms, work_ms: None, running: None, next_at: 0, random }
     }
 
     pub fn session(&self, usage: Use) -> KeyUse {
@@ -161,7 +163,8 @@ impl Visitor {
             number: Cell::default(),
             answer: Cell::default(),
         });
-        let (request, work_ms) = (self.visits.len() as u64, *self.random.pick(&[0, 0, 0, 10, 10, 40, 250]));
+        let request = self.visits.len() as u64;
+        let work_ms = self.work_ms.unwrap_or_else(|| *self.random.pick(&[0, 0, 0, 10, 10, 40, 250]));
         let closes = injection != Injection::KeepLock || request != 3;
         let steps = Box::pin(thread.clone().run(self.id.clone(), request, self.padding, work_ms, closes));
         self.running = Some(Running { thread, steps, asked: None });

@@ -368,8 +368,8 @@ impl Session {
             if current.as_deref().unwrap_or_default() != self.data() {
                 return Err(SessionRefusal::LockLost);
             }
-            self.version = version;
             self.degraded = host.degraded();
+            self.version = version.or(self.version.filter(|_| self.degraded));
         }
         self.put(host, data, ttl_ms, is_last).await
     }
@@ -398,8 +398,12 @@ impl Session {
         // The owner would count this write on top of its own version, which need not be the one that was read.
         let has_rival = self.lock.is_missed() || self.lock.is_held() && (has_changed || is_after_fault(host));
         let in_doubt = has_rival || self.degraded || self.awaits_replay(host)?;
-        // The owner keeps a version with more writes, if one has reached it since the read.
-        let over = self.version.filter(|_| self.lock.is_held());
+        let over = match self.version {
+            // The owner keeps a version with more writes, if one has reached it since the read.
+            Some(read) => self.lock.is_held().then_some(read),
+            // The request chooses the lineage, so it can count on without a copy and without an answer.
+            None => host.is_clustered().then(|| host.store().version_after(None)),
+        };
         let op = Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over };
         let is_written = if in_doubt && let Some(read) = self.version {
             host.store().write_session(key, read, &data, ttl_ms)?
@@ -415,7 +419,8 @@ impl Session {
             return Err(SessionRefusal::LockLost);
         }
         self.data = Some(data);
-        self.version = self.held_version(host).unwrap_or(self.version);
+        let counted_on = || self.version.or(over).map(|read| host.store().version_after(Some(read)));
+        self.version = self.held_version(host).unwrap_or(None).or_else(counted_on);
         if in_doubt || host.degraded() {
             self.deliver(host).await;
         }

@@ -34,13 +34,17 @@ impl Stage {
         stage
     }
 
-    /// What a request on this host reads.
-    pub fn visit(&mut self, place: HostIndex) -> Result<Option<Data>, SessionRefusal> {
+    fn begin_visit(&mut self, place: HostIndex) {
         // A visitor pauses between its requests.
         self.run.pass(120);
         let Run { visitors, hosts, world, now, .. } = &mut self.run;
         visitors[0].begin(*now, &hosts[place..=place], &world.config, Injection::Nothing);
         assert!(visitors[0].is_busy());
+    }
+
+    /// What a request on this host reads.
+    pub fn visit(&mut self, place: HostIndex) -> Result<Option<Data>, SessionRefusal> {
+        self.begin_visit(place);
         self.until("the request has ended", |it| !it.run.visitors[0].is_busy());
         self.run.visitors[0].visits.last().and_then(|visit| visit.opened).expect("a request").1
     }
@@ -101,4 +105,22 @@ fn a_silent_replica_does_not_hide_the_session_of_the_next_one() {
     stage.cut(&[2, 3], &[0, 1], Traffic::All);
     assert_eq!(stage.call(3, Op::Get { bytes: true }), Ret::Done(true));
     assert_eq!(stage.visit(3), Ok(Some(Data { writes: 1, request: 0 })));
+}
+
+#[test]
+fn a_login_outlasts_the_empty_session_that_its_request_has_left_at_the_owner() {
+    // The later write follows a second read.
+    for work_ms in [40, 250] {
+        let mut stage = Stage::with_a_visitor();
+        stage.run.world.config.copy_all_max = 2;
+        stage.bring_up(&[0, 1, 2]);
+        stage.run.visitors[0].work_ms = Some(work_ms);
+        stage.begin_visit(2);
+        stage.until("n0 has the empty session", |it| it.has(0, b""));
+        stage.run.pass(10);
+        stage.cut(&[2], &[0, 1], Traffic::All);
+        stage.until("the request has ended", |it| !it.run.visitors[0].is_busy());
+        stage.heal();
+        assert_eq!(stage.visit(0), Ok(Some(Data { writes: 1, request: 0 })), "after {work_ms} ms");
+    }
 }

@@ -13,7 +13,7 @@ use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Incarnation, Key, Stamp, State, canonical_integer};
 use crate::store::memory::item::{Form, Item};
-use crate::store::{Fail, Loaded, LockedKey, Store, WriteRole};
+use crate::store::{Fail, Loaded, LockedKey, Store, StoreCore, WriteRole};
 
 /// Set in every version. No clock gets that far, so hosts do not raise their clocks to it.
 const FLAG: u64 = 1 << 62;
@@ -102,7 +102,7 @@ impl LockedKey<'_, '_> {
         if !follows_read && rival.is_none() {
             return self.replace_at(Write::Set, &loaded, value, expires_at).map(|()| true);
         }
-        let version = self.version_after(Some(read), &loaded);
+        let version = self.inner.version_after(Some(read), held);
         if rival.is_some_and(|rival| is_after(rival.incarnation, version)) {
             self.explains_refusal = true;
             return Ok(false);
@@ -122,16 +122,18 @@ impl LockedKey<'_, '_> {
             Some(item) if item.form == Form::Bytes(value.len() as u32) && self.bytes_of(item) == value => {
                 item.incarnation
             }
-            other => self.version_after(other.map(|item| item.incarnation), loaded),
+            other => self.inner.version_after(other.map(|item| item.incarnation), loaded.item.as_ref()),
         })
     }
+}
 
-    /// The version that follows `over`, and replaces the `loaded` entry. Without `over` it begins a new lineage.
-    fn version_after(&self, over: Option<Incarnation>, loaded: &Loaded) -> Incarnation {
-        let now = Incarnation { stamp: self.inner.hlc(), origin: self.inner.origin() };
+impl StoreCore {
+    /// The version that follows `over`, and replaces the entry `held`. Without `over` it begins a new lineage.
+    fn version_after(&self, over: Option<Incarnation>, held: Option<&Item>) -> Incarnation {
+        let now = Incarnation { stamp: self.hlc(), origin: self.origin() };
         let counts = over.map_or(version(now), |over| (version(over) | 0xff).wrapping_add(1));
         // Copies take equal versions for equal bytes, so writes over the same version must not differ only by chance.
-        let rival = loaded.item.as_ref().map(|held| version(held.incarnation)).filter(|held| held & !0xff == counts);
+        let rival = held.map(|held| version(held.incarnation)).filter(|held| held & !0xff == counts);
         let number = rival.map_or(mixed(now), |rival| (rival & 0xff) + 1);
         // Never 0xff, so that no write looks like a delete.
         incarnation_of(counts | (number % 0xff), now.origin)
@@ -139,12 +141,17 @@ impl LockedKey<'_, '_> {
 }
 
 impl Store {
+    /// A version of a session with one more write than `over`. Without `over` it begins a new lineage.
+    pub fn version_after(&self, over: Option<Incarnation>) -> Incarnation {
+        self.inner.version_after(over, None)
+    }
+
     /// Writes a session without its owner, as the version after the one that the request has `read`. `false`: a version
     /// with more writes has arrived since, and stays. Errors (nothing changed): ValueTooLarge, MemoryFull, Busy.
     pub fn write_session(&self, key: Key<'_>, read: Incarnation, value: &[u8], ttl_ms: u64) -> Result<bool, Refusal> {
         self.change(key, WriteRole::Degraded, None, |locked| {
             let loaded = locked.open();
-            let version = locked.version_after(Some(read), &loaded);
+            let version = self.inner.version_after(Some(read), loaded.item.as_ref());
             let stays = match &loaded.item {
                 Some(held) if is_same_lineage(held.incarnation, read) => is_after(held.incarnation, version),
                 _ => loaded.live().is_some(),
