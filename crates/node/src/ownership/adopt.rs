@@ -74,10 +74,8 @@ impl Ownership {
         for key in others {
             let state = until_free(|| self.store.state_up_to(key.as_key(), 0)).await;
             let Some(state) = state.filter(|_| self.holds_key(&key)) else { continue };
-            // A handover may have sent its last changes already, so an entry of a frozen slot stays pending for the next owner.
-            let is_sure = adoption.is_sure && self.peers.table().owns(key.slot());
             // This also marks the key for replication.
-            self.store.adopt_as_owner(key.as_key(), adoption.term, is_sure);
+            self.store.adopt_as_owner(key.as_key(), adoption.term, adoption.is_sure);
             adoption.unsent_bytes += STATE_BYTES + key.as_bytes().len() + state.byte_len().unwrap_or(0) as usize;
             if adoption.unsent_bytes >= BATCH_BYTES_MAX / 2 {
                 adoption.unsent_bytes = 0;

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kv_store::clock::Clock;
-use kv_store::record::{Body, Key, KeyBuf, KeyState, Name, Stamp, Term};
+use kv_store::record::{Body, Incarnation, Key, KeyBuf, KeyState, Name, Stamp, Term};
+use kv_store::segment::table::Owner;
 use kv_store::store::{Inherited, Joined, Op, Replayed, Store, StoreOptions, WriteRole, counter_value, text_of};
 
 use crate::shorthands::Shorthands;
@@ -466,4 +467,49 @@ fn an_old_end_marker_stays_until_another_host_has_told_a_horizon_above_it() {
     assert_eq!(after_a_set(), (1, ended_at));
     annex.horizon.set(ended_at.plus_ms(30_000));
     assert_eq!(after_a_set(), (0, ended_at));
+}
+
+/// A third host's write has the stamp of the first undo or expiry.
+#[test]
+fn an_old_value_does_not_replace_a_write_that_has_a_stamp_of_its_series_by_chance() {
+    let undo_twice = |store: &Store, writes: &[Incarnation]| {
+        for (at, texts) in [(1, [&b"1,2,"[..], b"1,2,3,"]), (0, [b"1,", b"1,2,"])] {
+            assert_eq!(
+                store.restore(None, KEY, [writes[at], writes[at + 1]], texts, None, WriteRole::Degraded),
+                Ok(true)
+            );
+        }
+    };
+    let expire_twice = |store: &Store, _: &[Incarnation]| {
+        (0..2).for_each(|_| assert_eq!(store.expire(KEY, Some(60_000), WriteRole::Degraded), Ok(true)));
+    };
+    for diverge in [undo_twice, expire_twice] {
+        for rival in [Op::Append { value: "4,".into(), kind: None }, Op::Del] {
+            let owner = host();
+            let other = host();
+            let append = |word: &[u8]| owner.append(KEY, word, OWNER).map(|_| whole(&owner, KEY).state.incarnation);
+            let writes = [b"1,", b"2,", b"3,"].map(|word| append(word).unwrap());
+            other.apply_copy(&whole(&owner, KEY), true);
+            diverge(&other, &writes);
+            let diverged = whole(&other, KEY);
+            let first = diverged.state.diverged.unwrap().series.first;
+            owner.call_at(first, KEY, &rival, OWNER, None).unwrap();
+            let confirmed = whole(&owner, KEY);
+            assert_eq!(confirmed.state.stamp, first);
+
+            assert!(matches!(owner.replay(&diverged, TERM), Replayed::Yielded(_)), "{rival:?}");
+            other.apply_copy(&confirmed, true);
+            assert_eq!(whole(&other, KEY).state.write_id(), confirmed.state.write_id(), "{rival:?}");
+        }
+    }
+}
+
+/// The handover may have sent its last changes already.
+#[test]
+fn a_share_in_a_frozen_slot_stays_pending_for_the_next_owner() {
+    let store = host();
+    store.incr(KEY, 1, None, WriteRole::Degraded).unwrap();
+    store.table().set_owner(KEY.slot(), Owner::Frozen, TERM);
+    store.adopt_as_owner(KEY, TERM, true);
+    assert!(store.is_pending(KEY));
 }

@@ -17,6 +17,7 @@ use self::verdict::{Facts, Verdict, content_of, in_term_of_base, join_into, resc
 pub(super) use self::verdict::{TRANSIT_TOLERANCE_MS, item_of};
 use crate::error::Refusal;
 use crate::record::{Body, Diverged, Incarnation, Key, KeyState, Share, Shares, State, Term};
+use crate::segment::table::Owner;
 use crate::store::memory::item::{Content, Item};
 use crate::store::memory::layout::Meta;
 use crate::store::memory::room::Room;
@@ -257,6 +258,8 @@ impl Store {
     /// Without `raise` (a takeover by a minority), term and diverged write stay as they are. The majority's writes must
     /// not lose to this entry. A pending share stays pending, so that it is kept if this host drops its copies.
     pub fn adopt_as_owner(&self, key: Key<'_>, term: Term, raise: bool) -> bool {
+        // A handover may have sent its last changes already, so an entry of a frozen slot stays pending for the next owner.
+        let raise = raise && self.table().owner(key.slot()) != Owner::Frozen;
         let settled = self.run_on(key, Room::Copy, |locked| {
             let Some(mut item) = locked.pinned_item() else { return Ok(false) };
             item.flags |= Meta::DIRTY;

@@ -62,13 +62,25 @@ impl Item {
             None => {
                 let written_at = earlier.written_at();
                 [earlier.stamp, written_at].contains(&self.stamp)
-                    // An owner gives a session no stamp of a series, so an equal one is chance.
-                    || write.series.builds_on(written_at) && !is_version(self.incarnation)
+                    || self.continues_series(write, earlier)
                     || self.has_replaced_text(write, earlier)
                     || written_at == earlier.incarnation.stamp && self.has_seen_begin(write, earlier)
                     || earlier.is_tombstone() && !is_version(self.incarnation) && self.begins_after(earlier)
             }
         }
+    }
+
+    /// Whether this `write` may follow `earlier` as a write of its own series.
+    ///
+    /// Another host's write can have such a stamp by chance. It is then concurrent, so a set or a delete may replace it.
+    /// The value of an undo or of a new expiry is older than the series, so it replaces only such a value.
+    fn continues_series(&self, write: Diverged, earlier: &Self) -> bool {
+        let has_old_value = write.series.is_undo || !write.sets && self.is_byte_value();
+        let is_old_value = !earlier.is_tombstone() && earlier.incarnation.stamp < write.series.first;
+        // An owner gives a session no stamp of a series.
+        write.series.builds_on(earlier.written_at())
+            && !is_version(self.incarnation)
+            && (is_old_value || !has_old_value)
     }
 
     /// Whether this is a diverged write without a base, and nothing in it is as old as `other`. A new expiry is as old as
