@@ -277,7 +277,8 @@ impl Replicator {
         if !scope.copies_all() {
             // No member stands in for a replica without room: it would never ask for the slot.
             let replicas = scope.replicas(slot, &scope.me, &BTreeSet::new());
-            return replicas.into_iter().all(has) && (!is_large || same_replicas);
+            // A view without a quorum has too few replicas. The other side would miss the write, and not know that.
+            return view.quorum && replicas.into_iter().all(has) && (!is_large || same_replicas);
         }
         // The lock of a session also confirms its data. A direct caller's host has stored that.
         let is_large = is_large || key.is_session_lock() && !scope.has_spare_copies() && witness.is_none();

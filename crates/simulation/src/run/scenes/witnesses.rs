@@ -247,6 +247,21 @@ fn above_copy_all_max_a_takeover_that_hears_no_keeper_flags_the_slot() {
     stage.assert_second_winner_is_flagged_among(&all_but(&keepers));
 }
 
+/// The call still waits for its second replica when that leaves the owner's view.
+#[test]
+fn above_copy_all_max_a_minority_confirms_no_lock_with_its_own_replicas() {
+    for after_ms in (0..1_000).step_by(200) {
+        let mut stage = Stage::empty(5);
+        stage.run.world.config.copy_all_max = 1;
+        stage.run.world.config.replicas = 2;
+        stage.run.world.config.conditional_timeout_ms = 3_000;
+        stage.bring_up(&[0, 1, 2, 3, 4]);
+        stage.cut(&[0, 1], &[2, 3, 4], Traffic::All);
+        stage.run.pass(after_ms);
+        assert!(!stage.lock(1, "first"), "after {after_ms} ms");
+    }
+}
+
 #[test]
 fn the_loss_of_a_zone_flags_nothing() {
     for copy_all_max in [Config::default().copy_all_max, 4] {
