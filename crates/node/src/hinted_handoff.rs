@@ -399,9 +399,13 @@ impl HintedHandoff {
         };
         let answer = KeyState { key: sent.key, state };
         let key = answer.key.as_key();
+        let held = self.store.state_up_to(key, 0);
+        if held == Ok(None) && !self.store.is_pending(key) {
+            // The answer may be older than an end whose tombstone was evicted. The retry fetches the owner's state.
+            return self.park(answer.key, Duration::ZERO);
+        }
         let is_later = |it: State| it.diverged.is_some() || it.stamp != sent.state.stamp;
-        let is_written = || self.store.state_up_to(key, 0).ok().flatten().is_some_and(is_later);
-        if !applied && sent.state.diverged.is_none() && is_written() {
+        if !applied && sent.state.diverged.is_none() && held.ok().flatten().is_some_and(is_later) {
             // The owner makes up a tombstone for an expired counter. Only the replay can judge a later write.
             return self.park(answer.key, Duration::ZERO);
         }

@@ -4,6 +4,7 @@ use kv_store::kind::Kind;
 use kv_store::record::{KeyState, Stamp};
 use kv_store::store::{Applied, WriteRole};
 
+use super::stage::Stage;
 use super::*;
 
 fn named(name: &str) -> KeyBuf {
@@ -267,4 +268,20 @@ fn a_repair_keeps_a_key_that_is_newer_than_its_page() {
     stage.store(1).apply_copy(&KeyState { key: key.clone(), state }, true);
     stage.never_for(1_000, "n1 lacks the new key", |it| it.store(1).state(key.as_key()) == Ok(None));
     assert!(stage.has(1, b"old"));
+}
+
+#[test]
+fn a_late_answer_to_a_replay_brings_back_no_key_whose_tombstone_was_evicted() {
+    let mut stage = Stage::of(3);
+    stage.hold_back(0, 1);
+    stage.store(1).set(stage.key(), b"blue", None, WriteRole::Degraded).unwrap();
+    stage.until("n0 has replayed the write", |it| it.has(0, b"blue"));
+    let term = stage.table(0).term(stage.slot());
+    assert_eq!(stage.store(0).del(stage.key(), WriteRole::Owner { term }), Ok(true));
+    // The batch with the tombstone overtakes the answer, on another connection.
+    let tombstone = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(0).unwrap() };
+    stage.store(1).apply_copy(&tombstone, true);
+    assert!(stage.store(1).drop_copy(stage.key()));
+    stage.run.heal();
+    stage.never_for(1_000, "the key is back", |it| it.has(1, b"blue"));
 }
