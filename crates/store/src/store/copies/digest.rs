@@ -15,8 +15,7 @@ use super::survey::Reached;
 use crate::error::Refusal;
 use crate::record::{Body, Key, KeyState, Share, State, Term};
 use crate::store::Store;
-use crate::store::memory::item::Form;
-use crate::store::memory::layout::shard_of;
+use crate::store::memory::item::{Form, Item};
 use crate::store::memory::room::Room;
 
 /// About so many entries does one step hash. That is fewer than for a survey, because digests are made
@@ -92,14 +91,9 @@ impl Store {
     /// Whether the key has a share or a diverged write that no owner has acknowledged; also `true` if its shard is
     /// busy.
     pub fn is_pending(&self, key: Key<'_>) -> bool {
-        let hash = self.inner.area.hash(key);
-        if let Some(is_pending) = self.inner.peek_pending(key, hash) {
-            return is_pending;
-        }
-        let Ok(locked) = self.inner.lock(shard_of(hash)) else { return true };
-        let Some(reference) = locked.find(key, hash) else { return false };
-        let item = locked.load(reference);
-        item.diverged.is_some() || item.is_pending()
+        let is_pending = |item: Item| item.diverged.is_some() || item.is_pending();
+        let under_lock = || self.look_at(key, |locked| locked.item().is_some_and(is_pending)).unwrap_or(true);
+        self.inner.peek_pending(key, self.hash(key)).unwrap_or_else(under_lock)
     }
 
     /// Whether the key was created or written within the last `ms` milliseconds of the hybrid logical clock. Later

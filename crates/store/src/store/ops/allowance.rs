@@ -8,7 +8,8 @@ use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use crate::error::Refusal;
 use crate::ratelimit::{Decision, Hit, Rule};
 use crate::record::Key;
-use crate::store::memory::layout::{SHARDS, shard_of};
+use crate::segment::damage::guard;
+use crate::store::memory::layout::SHARDS;
 use crate::store::memory::room::Room;
 use crate::store::{Fail, LockedKey, Op, Store, WriteRole};
 
@@ -98,11 +99,11 @@ impl Store {
     pub fn close_allowance(&self, key: Key<'_>, ms: u64) -> Result<(), Refusal> {
         let hash = self.hash(key);
         self.inner.area.closed_until(hash).fetch_max(self.now_ms() + ms + ms / 1_000 + CLOSE_MARGIN_MS, Relaxed);
-        self.inner.lock(shard_of(hash)).map(drop)
+        self.look_at(key, |_| ())
     }
 
     /// Waits for the threads that are deciding a hit by a reserve or a grant that has just ended. Errors: Busy, Damaged.
     pub fn await_deciding_threads(&self) -> Result<(), Refusal> {
-        (0..SHARDS).try_for_each(|shard| self.inner.lock(shard).map(drop))
+        guard(|| (0..SHARDS).try_for_each(|shard| self.inner.lock(shard).map(drop)))?
     }
 }

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use crate::error::NoReply::{NotApplied, Unknown};
 use crate::error::{CallResult, Cause, Refusal};
 use crate::record::{PROCESS_STREAM, Stamp};
+use crate::segment::damage::guard;
 use crate::store::memory::layout::{IDS_LOCK, PROCESS_STREAM_WAYS, ProcessStreamIds, SIDE_SHARD, StreamIds};
 use crate::store::memory::shard::Locked;
 use crate::store::{Fail, RequestId, Store};
@@ -198,9 +199,11 @@ impl<'s> Locked<'s> {
 impl Store {
     /// Begins a transaction that changes only request ids. Errors: Busy, Damaged.
     fn lock_ids(&self) -> Result<Locked<'_>, Refusal> {
-        let mut locked = self.inner.lock(SIDE_SHARD)?;
-        locked.take_shared(IDS_LOCK, true)?;
-        Ok(locked)
+        guard(|| {
+            let mut locked = self.inner.lock(SIDE_SHARD)?;
+            locked.take_shared(IDS_LOCK, true)?;
+            Ok(locked)
+        })?
     }
 
     /// The result of a request. If it was not applied, this voids its id, so that a late original is refused. If the
