@@ -9,10 +9,11 @@ use kv_store::error::NoReply::NotApplied;
 use kv_store::error::{CallResult, Cause, Refusal};
 use kv_store::record::{KeyBuf, KeyState, State, Term};
 use kv_store::store::{Applied, Op, Outcome};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use super::{REDIRECTS_MAX, Router, Target};
 use crate::direct::PART_FOR_OTHERS;
+use crate::peers::reply_by;
 use crate::wait::{Deadline, Urgency};
 
 /// Most members that are asked for a key's bytes.
@@ -125,7 +126,7 @@ impl Router {
             return read_reply(here, true);
         }
         let (mut best, placeholder) = if enough { (here, None) } else { (None, here) };
-        for asked in self.ask_for_copies(&call.key) {
+        for asked in self.ask_for_copies(&call.key, deadline) {
             let Some(copy) = copy_by(deadline, asked).await else { continue };
             // Skip a value that is older than the placeholder.
             let wanted =
@@ -147,7 +148,7 @@ impl Router {
     pub(super) async fn fetch_missing_bytes(&self, key: &KeyBuf, deadline: Instant) {
         // A busy shard refuses the operation, too.
         let lacks = || self.store.lacks_bytes(key.as_key()) == Ok(true);
-        for asked in self.ask_for_copies(key) {
+        for asked in self.ask_for_copies(key, deadline) {
             let Some(copy) = copy_by(deadline, asked).await else { continue };
             // If the key has ended meanwhile, the copy must not bring it back.
             if lacks() {
@@ -161,7 +162,10 @@ impl Router {
 
     /// Asks the members that may have `key`, the likeliest first. All requests leave at once, so that a silent member
     /// does not use up the time of the others.
-    fn ask_for_copies(&self, key: &KeyBuf) -> Vec<InFlight> {
+    fn ask_for_copies(&self, key: &KeyBuf, deadline: Instant) -> Vec<InFlight> {
+        if Instant::now() >= deadline {
+            return Vec::new();
+        }
         let holders = self.replicator.likely_holders(key.slot(), ASKED_MAX);
         let reachable = holders.iter().filter(|node_id| self.peers.is_reachable(node_id));
         let request = || Request::Fetch { keys: vec![key.clone()], older: false };
@@ -171,6 +175,6 @@ impl Router {
 
 /// The copy in a holder's answer. One that has arrived counts even after the `deadline`.
 async fn copy_by(deadline: Instant, asked: InFlight) -> Option<KeyState> {
-    let Ok(Ok(Response::Page { copies, .. })) = timeout_at(deadline, asked.answer()).await else { return None };
+    let Some(Ok(Response::Page { copies, .. })) = reply_by(deadline, asked.answer()).await else { return None };
     copies.into_iter().next()
 }

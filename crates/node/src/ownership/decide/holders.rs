@@ -19,8 +19,8 @@ const REPLACED_AFTER: Duration = Duration::from_secs(15);
 pub struct Holders {
     /// The members that have lately been owners or replicas. A new one is that before it is a voter.
     keepers: BTreeMap<Voter, Option<Former>>,
-    /// The members that were last seen joining, and when they left the view. Another host may have seen them ready.
-    joiners: BTreeMap<Voter, Option<Instant>>,
+    /// The members that were last seen joining. Another host may have seen them ready.
+    joiners: BTreeMap<Voter, Option<Former>>,
     /// The voters of the last view.
     voters: Voters,
     /// That view had no quorum. A joining member may then get its slots from a provisional owner.
@@ -39,13 +39,10 @@ struct Former {
 
 impl Holders {
     pub(super) fn set_view(&mut self, facts: &Facts<'_>, view: &View, copy_all_max: usize) {
-        for former in self.keepers.values_mut() {
+        for former in self.keepers.values_mut().chain(self.joiners.values_mut()) {
             former.get_or_insert(Former { since: facts.now, copy_all_max });
         }
         self.keepers.extend(view.owners_eligible().iter().map(|member| (member.info.voter(), None)));
-        for lost_at in self.joiners.values_mut() {
-            lost_at.get_or_insert(facts.now);
-        }
         for member in view.other_members() {
             if member.phase == Phase::Joining {
                 self.joiners.insert(member.info.voter(), None);
@@ -73,10 +70,13 @@ impl Holders {
     }
 
     fn forget_replaced(&mut self, now: Instant) {
-        self.keepers.retain(|_, former| former.as_ref().is_none_or(|it| now - it.since < REPLACED_AFTER));
-        self.joiners.retain(|_, lost_at| lost_at.is_none_or(|at| now - at < REPLACED_AFTER));
-        let all = self.all();
-        self.left.retain(|voter, _| all.contains(voter));
+        for members in [&mut self.keepers, &mut self.joiners] {
+            members.retain(|_, former| former.as_ref().is_none_or(|it| now - it.since < REPLACED_AFTER));
+        }
+        if !self.left.is_empty() {
+            let all = self.all();
+            self.left.retain(|voter, _| all.contains(voter));
+        }
     }
 
     /// Call it when this node has finished its takeovers.
