@@ -19,6 +19,7 @@ use kv_store::metrics::{Lost, OpKind, Path};
 use kv_store::placement::slot;
 use kv_store::record::{KeyBuf, Term};
 use kv_store::segment::position::WakeState;
+use kv_store::segment::table::NodeState;
 use kv_store::store::{Op, Outcome, Store, StoreOptions, WriteRole, counter_value, text_of};
 use parking_lot::Mutex;
 
@@ -178,6 +179,9 @@ impl Thread {
         let (how, ret, incarnation) = (How::Open, Ret::Nothing, None);
         let origin = machine.segment.origin();
         let Call { op, stamp, made_at, .. } = new_call(&machine.store, workload.keys[key].key.clone(), op);
+        let table = machine.segment.table();
+        // A drop ends with the pull from the ready members. The keys of a leaving one come later.
+        let joins_again = table.copies_dropped() != 0 && table.state() == NodeState::Joining;
         let record = Record {
             stamps: [stamp, made_at],
             place: self.place,
@@ -191,7 +195,7 @@ impl Thread {
             degraded: true,
             is_unwitnessed: false,
             is_concurrent: false,
-            lacks_copies: machine.segment.annex().position.wake() == WakeState::Dropped,
+            lacks_copies: machine.segment.annex().position.wake() == WakeState::Dropped || joins_again,
             incarnation,
             text: None,
         };

@@ -266,6 +266,8 @@ impl Check<'_> {
         let is_owner = |(origin, state): &(u64, &State)| copy.term.is_claimed_by(*origin) && state.term == copy.term;
         if let Some((origin, owner)) = self.copies.states(self.key).find(is_owner)
             && copy.stamp > owner.stamp
+            // A counter that has begun without a lease has only the stamp of some earlier tombstone.
+            && (copy.byte_len().is_some() || copy.stamp >= copy.incarnation.stamp)
             // A counter that another host or a diverged set began takes the stamp of the owner's reply.
             && !owner.diverged.is_some_and(|write| write.sets && copy.byte_len().is_none())
             && (copy.byte_len().is_some() || copy.incarnation == owner.incarnation && copy.incarnation.origin == origin)
