@@ -97,6 +97,11 @@ impl Node {
         let mut membership = Membership::new(me.clone(), seeds_others);
         let is_same_voter = kept.map(|(_, vote)| membership.resume(vote)).is_some();
         membership.set_failover(config.two_host_failover);
+        // No vote names the clients of the previous node. Each is absent until this one sees it.
+        let mut absences = Absences::default();
+        for cell in segment.table().members.iter().filter(|cell| cell.is_present() && cell.is_client()) {
+            absences.note_client(&cell.node_id.get(), segment.time(store.clock()));
+        }
         let view = membership.view(store.now_ms());
         let (events, news) = mpsc::unbounded_channel();
         let peers = Arc::new(Peers::new(store.clone(), config.clone(), dialer, view.clone(), events));
@@ -135,7 +140,7 @@ impl Node {
             state: Mutex::new(state),
             rest: Rest::default(),
             seed_faults: Mutex::default(),
-            absences: Mutex::default(),
+            absences: Mutex::new(absences),
             snapshots: OnceLock::new(),
             loaded_snapshot: tokio::sync::Mutex::default(),
             config,

@@ -219,3 +219,40 @@ fn a_jump_of_the_stamps_makes_no_owner_fold_what_an_absent_host_counts() {
     stage.heal();
     stage.until_all_have("116");
 }
+
+#[test]
+fn a_new_node_spares_the_counts_of_a_client_that_only_its_predecessor_has_seen() {
+    let mut stage = Stage::empty(1);
+    stage.run.hosts[1].client = true;
+    stage.bring_up(&[0, 1]);
+    stage.count(0, 100);
+    stage.count(1, 10);
+    stage.play(Fault::KillNode, &[0]);
+    stage.cut(&[0], &[1], Traffic::All);
+    stage.count_degraded(1, 2);
+    stage.play(Fault::Start, &[0]);
+    stage.until("n0 owns the key again", |it| it.is_authority(0));
+    stage.run.pass(GOES_ON_MS);
+    stage.count_degraded(0, 1);
+    stage.run.pass(GOES_ON_MS);
+    stage.heal();
+    until_folded(&mut stage, &[0], "113");
+}
+
+#[test]
+fn no_fold_covers_what_a_stopped_host_counts_after_a_restart_behind_a_partition() {
+    let mut stage = Stage::of(3);
+    stage.count(0, 100);
+    stage.until_all_have("100");
+    stage.save(&[2]);
+    leave(&mut stage, 2);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.play(Fault::Start, &[2]);
+    stage.run.pass(SPREAD_MS);
+    stage.count_degraded(2, 2);
+    stage.run.pass(GOES_ON_MS);
+    stage.count_degraded(1, 10);
+    until_folded(&mut stage, &[0, 1], "110");
+    stage.heal();
+    stage.until_all_have("112");
+}

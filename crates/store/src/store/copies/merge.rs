@@ -40,7 +40,7 @@ impl LockedKey<'_, '_> {
             origin: self.segment.origin(),
             now_ms,
             stamp_for: &|wanted| *stamp.get_or_init(|| self.stamp_for(wanted, local)),
-            first_opening: self.segment.annex().lineage.get().resumption.first_opening(),
+            first_opening: self.inner.first_opening(),
             sender_owns,
             is_isolated: self.segment.table().is_isolated(),
             is_owed_to_drain: received.ttl_ms == Some(0) && self.inner.is_covered(self.key),

@@ -6,6 +6,7 @@ use super::layout::{Meta, Shape};
 use crate::kind::Kind;
 use crate::metrics::Lost;
 use crate::record::{Diverged, EndMarker, Incarnation, Key, Lane, Name, Row, Rows, Share, Shares, Stamp, Term, UNREAD};
+use crate::segment::position::WakeState;
 use crate::store::copies::reset::is_unheard;
 use crate::store::{DOUBT_MS, StoreCore, TOMBSTONE_GRACE_MS, WriteRole};
 
@@ -383,8 +384,18 @@ impl StoreCore {
         let is_first = lane == Lane::Owner && item.incarnation.origin == self.origin() && item.shares.list.is_empty();
         let is_named =
             self.options.clustered && !is_first && is_lasting(key.is_limit(), item.ttl_ms(self.clock.now_ms()));
-        let earliest = || self.area.annex().lineage.get().resumption.first_opening();
-        item.shares.open(item.incarnation, self.origin(), is_named.then(|| (lane, earliest())), || self.hlc())
+        item.shares.open(item.incarnation, self.origin(), is_named.then(|| (lane, self.first_opening())), || self.hlc())
+    }
+
+    /// No new share has an earlier round.
+    pub(crate) fn first_opening(&self) -> Stamp {
+        /// As long as the cluster puts off folds for an absent member.
+        const LEAD_MS: u64 = 600_000;
+        let annex = self.area.annex();
+        let after_resumption = annex.lineage.get().resumption.first_opening();
+        // The cluster may not miss a host that has stopped, and may go on folding.
+        let is_unheard = annex.position.wake() == WakeState::Waiting;
+        if is_unheard { after_resumption.max(self.time().plus_ms(LEAD_MS)) } else { after_resumption }
     }
 
     /// Counts the unconfirmed amounts of `before` as lost that the entry `after` it lacks.
