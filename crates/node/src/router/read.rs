@@ -94,7 +94,7 @@ impl Router {
     }
 
     /// Whether this host has a placeholder of a value whose bytes the operation needs.
-    pub(super) fn lacks_bytes(&self, call: &Call) -> bool {
+    pub fn lacks_bytes(&self, call: &Call) -> bool {
         call.op.needs_bytes()
             && self.store.lacks_bytes(call.key.as_key()) == Ok(true)
             && !self.peers.are_bytes_away(call.key.slot())
@@ -158,6 +158,13 @@ impl Router {
                 return;
             }
         }
+    }
+
+    /// The same for the call of a peer, which then repeats it. The search for all values may be waiting for a silent member.
+    pub async fn fetch_for_peer(self: Arc<Self>, key: KeyBuf) -> Response {
+        // The answer must reach the caller in time.
+        self.fetch_missing_bytes(&key, Instant::now() + self.call_timeout() / 4).await;
+        Response::NotOwner { owner: None, term: self.table().term(key.slot()) }
     }
 
     /// Asks the members that may have `key`, the likeliest first. All requests leave at once, so that a silent member

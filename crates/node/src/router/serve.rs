@@ -39,7 +39,7 @@ impl Router {
         let degraded = !self.store.holds_lease();
         // Once it sees a quorum, a provisional owner is about to get the copies that the caller may have.
         let is_behind = degraded && self.store.annex().provisional.contains(slot) && self.peers.view().quorum;
-        if is_behind || self.lacks_bytes(call) {
+        if is_behind {
             // The caller retries.
             return (Response::NotOwner { owner: None, term }, None);
         }

@@ -93,6 +93,9 @@ impl PeerHandler {
             {
                 return to_the_end(router.clone().serve_reserved(call));
             }
+            Request::Call(call) if router.lacks_bytes(&call) && node.table().owns(call.key.slot()) => {
+                return later(router.clone().fetch_for_peer(call.key));
+            }
             Request::Call(call) => match router.serve(peer, id, &call) {
                 (Response::Reply(reply), Some(change)) => {
                     let router = router.clone();

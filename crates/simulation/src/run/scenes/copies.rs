@@ -285,3 +285,16 @@ fn a_late_answer_to_a_replay_brings_back_no_key_whose_tombstone_was_evicted() {
     stage.run.heal();
     stage.never_for(1_000, "the key is back", |it| it.has(1, b"blue"));
 }
+
+#[test]
+fn a_silent_member_does_not_keep_the_bytes_of_a_value_from_the_call_of_a_peer() {
+    let mut stage = Stage::empty(5);
+    stage.place_key(&[0, 4, 1]);
+    stage.bring_up(&[0, 1, 2, 3, 4]);
+    stage.set(0, LARGE);
+    stage.until("n4 has the bytes", |it| it.has(4, LARGE));
+    stage.hold_back(1, 0);
+    assert!(stage.store(0).drop_bytes(&stage.store(0).held(stage.key()).unwrap().unwrap()));
+    stage.call(2, Op::Append { value: "more".into(), kind: None });
+    assert!(stage.has(0, &[LARGE, b"more"].concat()));
+}
