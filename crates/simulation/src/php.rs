@@ -1,5 +1,6 @@
 //! PHP threads: one call after the other, decided as `bridge::host` decides.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -81,6 +82,8 @@ pub struct Workload {
     pub injection: Injection,
     /// A machine has been killed.
     pub has_death: bool,
+    /// The origins of the segments that have dropped their copies, and have not been ready since.
+    pub rejoining: BTreeSet<u64>,
     /// Retired keys, and when each was deleted for good.
     pub retired: Vec<Option<u64>>,
     /// From when on keys are used.
@@ -113,6 +116,7 @@ impl Thread {
     pub fn step(&mut self, now: u64, host: &mut Host, workload: &mut Workload) {
         let Some(machine) = &host.machine else { return };
         machine.set_time(now);
+        workload.follow_drop(machine);
         match self.doing {
             Doing::Nothing => {
                 let leaves = host.process.as_ref().is_some_and(Process::is_leaving);
@@ -179,9 +183,7 @@ impl Thread {
         let (how, ret, incarnation) = (How::Open, Ret::Nothing, None);
         let origin = machine.segment.origin();
         let Call { op, stamp, made_at, .. } = new_call(&machine.store, workload.keys[key].key.clone(), op);
-        let table = machine.segment.table();
-        // A drop ends with the pull from the ready members. The keys of a leaving one come later.
-        let joins_again = table.copies_dropped() != 0 && table.state() == NodeState::Joining;
+        workload.follow_drop(machine);
         let record = Record {
             stamps: [stamp, made_at],
             place: self.place,
@@ -195,7 +197,7 @@ impl Thread {
             degraded: true,
             is_unwitnessed: false,
             is_concurrent: false,
-            lacks_copies: machine.segment.annex().position.wake() == WakeState::Dropped || joins_again,
+            lacks_copies: workload.rejoining.contains(&origin),
             incarnation,
             text: None,
         };
@@ -404,6 +406,16 @@ impl Thread {
 }
 
 impl Workload {
+    /// A drop ends with the pull from the ready members. The keys of a leaving one come later.
+    fn follow_drop(&mut self, machine: &Machine) {
+        let segment = &machine.segment;
+        if segment.annex().position.wake() == WakeState::Dropped {
+            self.rejoining.insert(segment.origin());
+        } else if segment.table().state() == NodeState::Ready {
+            self.rejoining.remove(&segment.origin());
+        }
+    }
+
     /// The call of a record.
     pub fn call(&self, record: usize) -> Call {
         let record = &self.records[record];

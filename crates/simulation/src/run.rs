@@ -174,6 +174,7 @@ impl Run {
             log: log.clone(),
             injection,
             has_death: false,
+            rejoining: Default::default(),
             retire_at,
             numbers: 0,
             stopped_permille: if injection == Injection::SlipPastFreeze { 200 } else { 10 },

@@ -204,7 +204,8 @@ fn second_cluster(run: &Run) -> Option<Exception> {
 
 /// The exception for an authority that does not know the term of `reign`.
 fn term_is_lost(run: &Run, reign: Reign) -> Option<Exception> {
-    if run.wiped_at.is_some_and(|at| at >= reign.from) || run.awaits_end_of_stopped_cluster() {
+    let stopped_at = run.chronicle.stopped_at.filter(|_| run.awaits_end_of_stopped_cluster());
+    if run.wiped_at.max(stopped_at).is_some_and(|at| at >= reign.from) {
         return Some(Exception::AllDied);
     }
     // A quorum has each term, also above `copy_all_max`.

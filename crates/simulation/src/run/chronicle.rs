@@ -89,8 +89,8 @@ pub struct Chronicle {
     pub pauses: Vec<Pause>,
     /// When hosts founded a cluster although there had been one.
     pub second_cluster_at: Option<u64>,
-    /// A leaving node has closed before it could know of any member that stays.
-    pub has_cluster_stopped: bool,
+    /// When a leaving node was last closed without knowing of any member that stays.
+    pub stopped_at: Option<u64>,
     pub flags: Flags,
     /// When a host was last paused, or the network last held something back.
     pub disturbed_at: u64,
@@ -157,7 +157,7 @@ impl Run {
         let has_successor = staying().any(|it| it.started_at() + HEARD_AFTER_MS <= self.now);
         let has_stopped = !has_successor && processes().any(|it| it.node.is_closing());
         let have_all_closed = processes().filter(|it| it.is_leaving()).all(|it| it.node.is_closing());
-        self.chronicle.has_cluster_stopped |= has_stopped;
+        self.chronicle.stopped_at = has_stopped.then_some(self.now).or(self.chronicle.stopped_at);
         // A closed node hands nothing over. A host that starts now is no successor, however late the old ones end.
         if has_stopped && have_all_closed {
             self.note_disturbance();
@@ -168,7 +168,7 @@ impl Run {
     /// begin in that time, before the chronicle has the loss of the old one.
     pub fn awaits_end_of_stopped_cluster(&self) -> bool {
         let has_voted = |node: &Node| node.state().has_reached(StopStep::Ended);
-        self.chronicle.has_cluster_stopped && self.members().any(|(.., process)| has_voted(&process.node))
+        self.chronicle.stopped_at.is_some() && self.members().any(|(.., process)| has_voted(&process.node))
     }
 
     fn note_votes(&mut self) {

@@ -36,7 +36,7 @@ impl Run {
 
     /// A host with a snapshot names the voters that it waits for. After a stop of all hosts, it needs a majority of them.
     fn forget_snapshots(&self) -> bool {
-        if !self.has_any_failed() && !self.chronicle.has_cluster_stopped {
+        if !self.has_any_failed() && self.chronicle.stopped_at.is_none() {
             return false;
         }
         if self.members().any(|(_, machine, _)| machine.holds_lease_at(self.now)) {
