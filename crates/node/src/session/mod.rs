@@ -400,20 +400,23 @@ impl Session {
         let in_doubt = has_rival || self.degraded || self.awaits_replay(host)?;
         let over = match self.version {
             // The owner keeps a version with more writes, if one has reached it since the read.
-            Some(read) => self.lock.is_held().then_some(read),
+            Some(read) if self.lock.is_held() => Some(read),
+            // Without its owner and a copy, the write would begin another lineage.
+            Some(read) => held.is_none().then_some(read),
             // The request chooses the lineage, so it can count on without a copy and without an answer.
             None => host.is_clustered().then(|| host.store().version_after(None)),
         };
-        let op = Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over };
+        let set = |over| Op::Set { value: data.clone(), ttl_ms: Some(ttl_ms), kind: None, over };
         let is_written = if in_doubt && let Some(read) = self.version {
             host.store().write_session(key, read, &data, ttl_ms)?
         } else if is_last
             && !in_doubt
-            && let Some(outcome) = self.lock.write_and_release(host, Call::new(self.key.clone(), op.clone())).await
+            && let Some(outcome) = self.lock.write_and_release(host, Call::new(self.key.clone(), set(over))).await
         {
             outcome.into_bool()?
         } else {
-            host.apply(key, op).await?
+            // Without a lock the last write wins.
+            host.apply(key, set(over)).await? || !self.lock.is_held() && host.apply(key, set(None)).await?
         };
         if !is_written {
             return Err(SessionRefusal::LockLost);

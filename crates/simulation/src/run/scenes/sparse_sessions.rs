@@ -110,9 +110,10 @@ fn a_silent_replica_does_not_hide_the_session_of_the_next_one() {
 #[test]
 fn a_login_outlasts_the_empty_session_that_its_request_has_left_at_the_owner() {
     // The later write follows a second read.
-    for work_ms in [40, 250] {
+    for (work_ms, lock_ttl_s) in [(40, 30), (250, 30), (40, 0)] {
         let mut stage = Stage::with_a_visitor();
         stage.run.world.config.copy_all_max = 2;
+        stage.run.world.config.session_lock_ttl_s = lock_ttl_s;
         stage.bring_up(&[0, 1, 2]);
         stage.run.visitors[0].work_ms = Some(work_ms);
         stage.begin_visit(2);
@@ -121,6 +122,6 @@ fn a_login_outlasts_the_empty_session_that_its_request_has_left_at_the_owner() {
         stage.cut(&[2], &[0, 1], Traffic::All);
         stage.until("the request has ended", |it| !it.run.visitors[0].is_busy());
         stage.heal();
-        assert_eq!(stage.visit(0), Ok(Some(Data { writes: 1, request: 0 })), "after {work_ms} ms");
+        assert_eq!(stage.visit(0), Ok(Some(Data { writes: 1, request: 0 })), "{work_ms} ms, {lock_ttl_s} s");
     }
 }
