@@ -131,8 +131,8 @@ pub struct Annex {
     pub delays: Delays,
     /// No copy is of a key that had ended by then, in milliseconds since boot; 0: unknown.
     pub copies_checked_ms: AtomicU64,
-    /// Layout 9 has a flag here.
-    _unused_flag: AtomicU32,
+    /// 1 if no node of release 0.4.0 was in the view when this host last held the lease. Layout 9 has another flag here.
+    pub is_unmixed: AtomicU32,
     /// 1 if a counter has got another share since the node last looked.
     pub(crate) unfolded: AtomicU32,
     /// The cluster time at which this host last took part in a fold; 0: never.

@@ -134,6 +134,7 @@ fn header_of(segment: &Segment, clock: &Clock, clustered: bool, config: &Config,
         timeline: age.filter(|age| age.source == AgeSource::Cluster).map_or(0, |age| age.timeline),
         origins_apart: if is_apart { segment.origins_apart() } else { Vec::new() },
         has_confirmed: !is_outdated,
+        is_unmixed: !is_outdated && annex.is_unmixed.load(Relaxed) != 0,
     }
 }
 
@@ -243,6 +244,7 @@ fn restore_position(store: &Store, config: &Config, header: &Header, has_all: bo
     }
     let is_complete = header.lineage.is_complete && has_all;
     annex.lineage.set(Lineage { is_complete, ..header.lineage });
+    annex.is_unmixed.store(header.is_unmixed.into(), Relaxed);
     annex.saved_absent.set(header.separation.absent);
     annex.saved_heard_at.set(header.separation.heard_at);
     // After a crash, the file lacks the last writes of the segment that has written it.

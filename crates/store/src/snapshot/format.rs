@@ -66,6 +66,9 @@ pub(super) struct Header {
     /// See [`crate::store::Source::has_confirmed`].
     #[serde(skip_deserializing)]
     pub has_confirmed: bool,
+    /// See [`crate::segment::annex::Annex::is_unmixed`].
+    #[serde(skip_deserializing)]
+    pub is_unmixed: bool,
 }
 
 /// What a host knows of the hosts that may be counting without it. [`crate::segment::annex::Annex`] explains the fields.
@@ -162,6 +165,7 @@ impl<R: Read + Seek> Decoder<R> {
         header.separation = take(rest).unwrap_or_default();
         (header.aged_to, header.timeline, header.origins_apart, header.has_confirmed) =
             take(rest).unwrap_or((header.stamp, 0, Vec::new(), false));
+        header.is_unmixed = take(rest).unwrap_or_default();
         Ok((decoder, header))
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kv_net::cluster::{GossipPeer, GossipState, Member, NodeInfo, Phase, View};
@@ -118,6 +119,9 @@ pub fn follow_absences(node: &Node, view: &View, gossip_state: &GossipState) {
     let ended: Vec<_> = ended.map(|it| it.node_id.as_str()).collect();
     absences.end(&ended);
     annex.absent.set(absences.to_words());
+    if node.holds_lease() {
+        annex.is_unmixed.store((!node.peers.has_protocol_3()).into(), Relaxed);
+    }
     let is_alone = node.config.two_host_failover
         && !node.me.client
         && view.other_members().all(|it| node.peers.is_stale(&it.info.node_id));

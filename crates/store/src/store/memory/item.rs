@@ -393,9 +393,10 @@ impl StoreCore {
         const LEAD_MS: u64 = 600_000;
         let annex = self.area.annex();
         let after_resumption = annex.lineage.get().resumption.first_opening();
-        // The cluster may not miss a host that has stopped, and may go on folding.
-        let is_unheard = annex.position.wake() == WakeState::Waiting;
-        if is_unheard { after_resumption.max(self.time().plus_ms(LEAD_MS)) } else { after_resumption }
+        // The cluster may not miss a host that has stopped, and may go on folding. But release 0.4.0 would fold a share of a
+        // future round without covering it.
+        let leads = annex.position.wake() == WakeState::Waiting && annex.is_unmixed.load(Ordering::Relaxed) != 0;
+        if leads { after_resumption.max(self.time().plus_ms(LEAD_MS)) } else { after_resumption }
     }
 
     /// Counts the unconfirmed amounts of `before` as lost that the entry `after` it lacks.
