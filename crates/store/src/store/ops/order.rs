@@ -76,7 +76,8 @@ impl Item {
     /// The value of an undo or of a new expiry is older than the series, so it replaces only such a value.
     fn continues_series(&self, write: Diverged, earlier: &Self) -> bool {
         let has_old_value = write.series.is_undo || !write.sets && self.is_byte_value();
-        let is_old_value = !earlier.is_tombstone() && earlier.incarnation.stamp < write.series.first;
+        let is_known = earlier.incarnation.stamp < write.series.first || earlier.incarnation == self.incarnation;
+        let is_old_value = !earlier.is_tombstone() && is_known;
         // An owner gives a session no stamp of a series.
         write.series.builds_on(earlier.written_at())
             && !is_version(self.incarnation)
