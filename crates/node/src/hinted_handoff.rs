@@ -32,7 +32,7 @@ const RETRY_MAX: usize = 1_000;
 /// Pause after an attempt that found no owner.
 const PAUSE: Duration = Duration::from_millis(50);
 
-/// Pause after the owner could not accept a key, or while this host has no lease.
+/// Pause after the owner could not accept a key, or is unlikely to accept it soon.
 const LONG_PAUSE: Duration = Duration::from_secs(1);
 
 /// A state of more bytes gets the long pause after each attempt.
@@ -235,10 +235,11 @@ impl HintedHandoff {
         }
     }
 
-    /// The pause after an owner has not answered for `copy`. If this host has no lease, that owner is unlikely to get one
-    /// soon.
+    /// The pause after an owner has not answered for `copy`. A diverged write needs an owner with the lease. If this host
+    /// has none, that owner is unlikely to get one soon.
     fn pause_after(&self, copy: &KeyState) -> Duration {
-        if self.store.holds_lease() && weight(copy) <= LIGHT_MAX { PAUSE } else { LONG_PAUSE }
+        let awaits_lease = copy.state.diverged.is_some() && !self.store.holds_lease();
+        if !awaits_lease && weight(copy) <= LIGHT_MAX { PAUSE } else { LONG_PAUSE }
     }
 
     /// Retries the keys whose owner is now reachable. If an entry has expired here, this host fetches the owner's state,
