@@ -312,4 +312,6 @@ pub struct Leave {
     pub has_unresolved_calls: bool,
     /// The other members know every request that it has applied.
     pub is_acknowledged: bool,
+    /// It has cast its last vote, and none of the members that stay has heard that.
+    pub is_last_vote_unheard: bool,
 }

@@ -172,6 +172,11 @@ impl Leave {
         self.holds_slots && state.phase() != Phase::Gone
     }
 
+    /// Whether the node goes on gossiping after its goodbye. The last member could otherwise wait for its vote for ever.
+    pub fn repeats_last_vote(&self) -> bool {
+        self.is_last_vote_unheard && !self.time_left.is_zero()
+    }
+
     /// Whether the degraded writes that the host still has end with it.
     pub fn loses_pending_writes(&self) -> bool {
         self.is_alone && !self.keeps_keys()

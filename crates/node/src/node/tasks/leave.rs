@@ -64,7 +64,7 @@ pub async fn leave(node: &Node, gossip: &dyn GossipHandle, order: Order) {
         gossip.tell_all();
     }
     let goodbye = Duration::from_millis(ROUNDS_TO_SAY_GOODBYE * node.config.gossip_interval_ms);
-    while leaver.step_begun.elapsed() < goodbye {
+    while leaver.step_begun.elapsed() < goodbye || leaver.gather().repeats_last_vote() {
         leaver.step().await;
     }
     // The metric may end with the host before anybody reads it.
@@ -216,6 +216,7 @@ impl Leaver<'_> {
             has_running_calls: !node.router.is_idle(),
             has_unresolved_calls: has_unresolved_calls(node),
             is_acknowledged: applied_ids_are_replicated(node, &view),
+            is_last_vote_unheard: is_last_vote_unheard(node, &gossip_state),
         }
     }
 
@@ -255,6 +256,16 @@ fn successors(node: &Node, gossip_state: &GossipState, view: &View, others: &[Re
     let is_expected = |other: &&Report<'_>| other.is_ready() || is_any_joining && !other.phase.leaves();
     let is_any_connected = others.iter().filter(is_expected).any(|other| node.peers.is_up(other.node_id));
     Successors { is_any_joining, is_any_connected, ..known_successors(view) }
+}
+
+/// One member is enough, because it passes the vote on.
+fn is_last_vote_unheard(node: &Node, gossip_state: &GossipState) -> bool {
+    let me = node.me.voter();
+    let stays = |it: &&GossipPeer| it.live && !it.info.client && !it.phase.leaves() && it.vote.number != 0;
+    let mut staying = gossip_state.peers.iter().filter(stays).peekable();
+    node.membership().vote().left.contains(&me)
+        && staying.peek().is_some()
+        && staying.all(|it| it.vote.counts(&me) && !it.vote.left.contains(&me))
 }
 
 /// Whether every slot has an owner that stays. A takeover may need this host's copies of any other.

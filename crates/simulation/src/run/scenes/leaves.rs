@@ -101,3 +101,16 @@ fn a_handover_does_not_wait_for_a_host_that_has_just_left() {
     stage.until("n0 has released the slot", |it| !it.holds(0));
     stage.within(50, "n1 has taken it", |it| it.holds(1));
 }
+
+/// n0 is the quorum of the two. All its datagrams are lost for a moment.
+#[test]
+fn a_leaving_voter_repeats_its_last_vote_until_the_last_member_has_heard_it() {
+    let mut stage = Stage::of(2);
+    stage.play(Fault::Leave, &[0]);
+    stage.until("n0 has cast its last vote", |it| !it.node(0).membership.lock().vote().left.is_empty());
+    stage.run.play(Fault::Cut { lines: vec![(0, 1)], data: false, gossip: true });
+    stage.run.pass(400);
+    stage.mend(&[0], &[1]);
+    stage.until("n0 is out of the view", |it| it.sees(1, 0).is_none());
+    stage.until("n1 has the lease", |it| it.is_authority(1));
+}
