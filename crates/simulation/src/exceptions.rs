@@ -7,7 +7,7 @@ pub enum Exception {
     SecondCluster,
     /// A quorum died together, before the other hosts had a term or a write (design/ownership.md).
     QuorumDied,
-    /// The owner and the replicas of a large value died together, or of any key above `copy_all_max`
+    /// The owner and the replicas that had a large value died together, or those of any key above `copy_all_max`
     /// (design/ownership.md).
     KeepersDied,
     /// A takeover after the write has heard none of its witnesses, and has flagged and counted the slot

@@ -13,6 +13,7 @@ use kv_store::segment::table::NodeState;
 
 use super::Run;
 use super::flags::Flags;
+use crate::check::excuses::LAG_MS;
 use crate::exceptions::Exception;
 use crate::history::{How, Record};
 use crate::keepers::Members;
@@ -89,7 +90,7 @@ pub struct Chronicle {
     pub pauses: Vec<Pause>,
     /// When hosts founded a cluster although there had been one.
     pub second_cluster_at: Option<u64>,
-    /// When a leaving node was last closed without knowing of any member that stays.
+    /// When a leaving node was last closed without a member that stays and has the keys.
     pub stopped_at: Option<u64>,
     pub flags: Flags,
     /// When a host was last paused, or the network last held something back.
@@ -102,6 +103,10 @@ pub struct Chronicle {
     voters: BTreeSet<Voter>,
     /// By host: the number and the node ids of its latest voter set.
     votes: BTreeMap<HostIndex, (u64, Voters)>,
+}
+
+fn has_voted(node: &Node) -> bool {
+    node.state().has_reached(StopStep::Ended)
 }
 
 impl Chronicle {
@@ -155,7 +160,7 @@ impl Run {
         let processes = || self.members().map(|(.., process)| process);
         let staying = || processes().filter(|it| !it.is_leaving());
         let has_successor = staying().any(|it| it.started_at() + HEARD_AFTER_MS <= self.now);
-        let has_stopped = !has_successor && processes().any(|it| it.node.is_closing());
+        let has_stopped = self.have_old_members_ended() || !has_successor && processes().any(|it| it.node.is_closing());
         let have_all_closed = processes().filter(|it| it.is_leaving()).all(|it| it.node.is_closing());
         self.chronicle.stopped_at = has_stopped.then_some(self.now).or(self.chronicle.stopped_at);
         // A closed node hands nothing over. A host that starts now is no successor, however late the old ones end.
@@ -164,10 +169,17 @@ impl Run {
         }
     }
 
+    /// Whether the last members of the settled cluster have cast their last vote, during a fault. A successor behind a
+    /// partition then lacks their keys.
+    fn have_old_members_ended(&self) -> bool {
+        let Stretch { members, gone, is_disturbed, .. } = &self.chronicle.stretch;
+        let old = || self.members().filter(|(it, ..)| members.contains(&it.node_id) && !gone.contains(&it.node_id));
+        *is_disturbed && old().next().is_some() && old().all(|(.., process)| has_voted(&process.node))
+    }
+
     /// Whether all members have stopped, and one that has cast its last vote is still saying goodbye. A new cluster can
     /// begin in that time, before the chronicle has the loss of the old one.
     pub fn awaits_end_of_stopped_cluster(&self) -> bool {
-        let has_voted = |node: &Node| node.state().has_reached(StopStep::Ended);
         self.chronicle.stopped_at.is_some() && self.members().any(|(.., process)| has_voted(&process.node))
     }
 
@@ -321,9 +333,20 @@ impl Run {
             let views = views.iter().filter(|view| size == Size::Large || !view.copy_all(self.config()));
             let mut keepers = views.map(|view| view.keepers(slot, self.config()));
             let is_lost = |keepers: Vec<String>| {
-                keepers.len() > self.config().replicas as usize && keepers.iter().all(|keeper| gone.contains(keeper))
+                let (dead, living): (Vec<&String>, Vec<&String>) = keepers.iter().partition(|it| gone.contains(*it));
+                let has_missed_it = |keeper: &&String| self.were_apart([&keepers[0], keeper], at, loss.at);
+                // The owner and one replica confirm a large value.
+                let are_confirmers = size == Size::Large && dead.len() > 1 && *dead[0] == keepers[0];
+                dead.len() > self.config().replicas as usize && living.is_empty()
+                    || are_confirmers && at >= loss.stretch.since && living.iter().all(has_missed_it)
             };
             keepers.any(is_lost).then_some(Exception::KeepersDied)
         })
+    }
+
+    /// Whether a fault has kept two hosts apart both at `from` and at `until`.
+    fn were_apart(&self, node_ids: [&String; 2], from: u64, until: u64) -> bool {
+        let place_of = |node_id: &String| self.hosts.iter().position(|it| it.node_id == *node_id).expect("a host");
+        [from, until].iter().all(|at| self.plan.is_line_troubled(node_ids.map(place_of), *at, at + LAG_MS))
     }
 }
