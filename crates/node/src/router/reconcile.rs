@@ -15,20 +15,23 @@ use super::{NEIGHBOURS_MAX, Router};
 use crate::wait::{Pings, Wait};
 
 impl Router {
-    /// Sends this host's copy of a session to the members, and merges theirs as they answer by `deadline`.
+    /// Sends this host's copy of a session to the other nodes, and merges theirs as they answer by `deadline`.
     pub async fn reconcile(&self, key: KeyBuf, deadline: Instant) {
         let begun_at = Instant::now();
         let timeout = deadline.saturating_duration_since(begun_at);
         let ours = self.store.state(key.as_key()).ok().flatten();
         let ours = ours.and_then(|state| self.replicator.to_give(KeyState { key: key.clone(), state }));
         let mut asked = JoinSet::new();
-        for node_id in self.replicator.likely_holders(key.slot(), NEIGHBOURS_MAX) {
+        // The previous request may have run on a client, or the next one may.
+        let view = self.peers.view();
+        let clients = view.others().filter(|it| it.info.client).take(NEIGHBOURS_MAX).map(|it| it.info.node_id.clone());
+        for node_id in self.replicator.likely_holders(key.slot(), NEIGHBOURS_MAX).into_iter().chain(clients) {
             if let Some(copy) = &ours {
                 // Send to a silent member, too: a paused host reads the offer when it resumes.
                 _ = self.peers.send(&node_id, Request::Offer(vec![copy.clone()]));
             }
             // A host that has left has delivered its writes, and may be switched off at any moment.
-            let has_left = self.peers.view().member(&node_id).is_some_and(|member| member.phase == Phase::Gone);
+            let has_left = view.member(&node_id).is_some_and(|member| member.phase == Phase::Gone);
             if self.peers.is_reachable(&node_id) && !has_left {
                 let peers = self.peers.clone();
                 let fetch = Request::Fetch { keys: vec![key.clone()], older: false };
@@ -37,12 +40,6 @@ impl Router {
                     let asking = peers.ask(&node_id, fetch, timeout);
                     (peers.waits().run(Wait::SessionCopy, begun_at, asking, pings).await, peers.index_of(&node_id))
                 });
-            }
-        }
-        if let Some(copy) = ours.filter(|copy| copy.state.awaits_replay()) {
-            // The next request may run on a client that reaches no member.
-            for client in self.peers.view().others().filter(|it| it.info.client).take(NEIGHBOURS_MAX) {
-                _ = self.peers.send(&client.info.node_id, Request::Offer(vec![copy.clone()]));
             }
         }
         // A host without a copy may take only a diverged write. That must meet the newer copies that came before it.

@@ -2,7 +2,7 @@
 
 use kv_store::error::SessionRefusal;
 
-use super::stage::{Stage, Traffic, is_placed};
+use super::stage::{GOES_ON_MS, Stage, Traffic, is_placed};
 use super::*;
 use crate::history::Ret;
 use crate::visitors::Data;
@@ -124,4 +124,16 @@ fn a_login_outlasts_the_empty_session_that_its_request_has_left_at_the_owner() {
         stage.heal();
         assert_eq!(stage.visit(0), Ok(Some(Data { writes: 1, request: 0 })), "{work_ms} ms, {lock_ttl_s} s");
     }
+}
+
+#[test]
+fn a_member_without_the_owner_reads_what_a_client_has_written() {
+    let mut stage = Stage::with_a_visitor();
+    stage.run.hosts[2].client = true;
+    stage.bring_up(&[0, 1, 2]);
+    stage.run.pass(GOES_ON_MS);
+    assert_eq!(stage.visit(1), Ok(None));
+    stage.hold_back(0, 1);
+    assert_eq!(stage.visit(2), Ok(Some(Data { writes: 1, request: 0 })));
+    assert_eq!(stage.visit(1), Ok(Some(Data { writes: 2, request: 1 })));
 }
