@@ -513,3 +513,14 @@ fn a_share_in_a_frozen_slot_stays_pending_for_the_next_owner() {
     store.adopt_as_owner(KEY, TERM, true);
     assert!(store.is_pending(KEY));
 }
+
+/// The owner has swept the expired write without a tombstone, and a replica has one.
+#[test]
+fn a_replica_offers_its_tombstone_to_an_owner_that_has_replayed_an_older_write() {
+    let (writer, replica, owner) = (host(), host(), host());
+    writer.set(KEY, b"old", None, WriteRole::Degraded).unwrap();
+    replica.set(KEY, b"later", None, OWNER).unwrap();
+    replica.del(KEY, OWNER).unwrap();
+    assert!(matches!(owner.replay(&whole(&writer, KEY), TERM), Replayed::Applied(_)));
+    assert_eq!(replica.outranks(&whole(&owner, KEY), TERM), Some(whole(&replica, KEY).state));
+}
