@@ -1,7 +1,9 @@
 //! The invariants of owners, terms, leases and voters. They are checked for the slots of the run's keys.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
+use kv_net::cluster::VoterSet;
 use kv_node::internals::{LEASE_MS, Node};
 use kv_node::lifecycle::StopStep;
 use kv_store::record::Term;
@@ -51,6 +53,10 @@ pub struct Slots {
     /// By key: the first two authorities of its slot. They are read again when a lease or a table has changed.
     authorities: Vec<[Option<Authority>; 2]>,
     read_from: Vec<TableVersion>,
+    /// By host: the latest voter set of its node.
+    sets: BTreeMap<HostIndex, (u64, VoterSet)>,
+    /// The sets that some node has followed with a later one.
+    former_sets: Vec<(u64, VoterSet)>,
 }
 
 /// The state of a table whose host holds the lease.
@@ -69,7 +75,7 @@ impl Slots {
         self.last.resize(run.workload.keys.len(), None);
         self.leases.resize(run.hosts.len(), 0);
         self.lease_has_quorum(run, broken);
-        Self::one_voter_set(run, broken);
+        self.one_voter_set(run, broken);
         self.read_authorities(run);
         let mut moved = Vec::new();
         for (key, slot) in run.workload.keys.iter().map(|key| key.slot).enumerate() {
@@ -172,12 +178,24 @@ impl Slots {
         }
     }
 
-    fn one_voter_set(run: &Run, broken: &mut Broken) {
+    fn one_voter_set(&mut self, run: &Run, broken: &mut Broken) {
+        let set_of = |node: &Node| {
+            let membership = node.membership.lock();
+            (membership.vote().number, membership.vote().voters.clone())
+        };
+        for (host, _, process) in run.running() {
+            let set = set_of(&process.node);
+            let number = set.0;
+            self.former_sets.extend(self.sets.insert(host.place, set).filter(|(before, _)| *before < number));
+        }
         // When all voters have cast their last vote, new hosts found a set while the old nodes still say goodbye.
-        // A leaving node that was only proposed as a voter gets no lease any more.
+        // A leaving node gets no lease any more if it was only proposed as a voter, or has missed a later set.
         let may_vote = |node: &Node| {
             let is_counted = || node.membership.lock().vote().voters.contains(&node.peers.view().me().info.voter());
-            !node.is_leaving() || !node.state().has_reached(StopStep::Ended) && is_counted()
+            !node.is_leaving()
+                || !node.state().has_reached(StopStep::Ended)
+                    && is_counted()
+                    && !self.former_sets.contains(&set_of(node))
         };
         let nodes: Vec<_> = run
             .running()
