@@ -136,6 +136,8 @@ pub struct Session {
     is_read_ahead: bool,
     /// Whether the request has written it. `None`: PHP has not said yet, and may have destroyed it.
     has_changed: Option<bool>,
+    /// The version that the script's write has followed, and its TTL in milliseconds.
+    last_write: Option<(Incarnation, u64)>,
 }
 
 /// The result of looking up a session.
@@ -169,6 +171,7 @@ impl Session {
             read_ms: None,
             is_read_ahead: false,
             has_changed: None,
+            last_write: None,
         })
     }
 
@@ -211,6 +214,8 @@ impl Session {
         // If this fails, the write at the end of the request creates the session or reports the error.
         if creates && (is_new || self.lock.is_held()) {
             let _ = self.put(host, b"", ttl_ms, false).await;
+            // The script may yet destroy the session.
+            self.last_write = None;
         } else if creates && host.cas(key, None, Some(b""), ttl_ms).await != Err(Refusal::NoOwner) {
             self.data = Some(Bytes::new());
         }
@@ -422,7 +427,8 @@ impl Session {
             return Err(SessionRefusal::LockLost);
         }
         self.data = Some(data);
-        let counted_on = || self.version.or(over).map(|read| host.store().version_after(Some(read)));
+        self.last_write = self.version.or(over).map(|read| (read, ttl_ms));
+        let counted_on = || self.last_write.map(|(read, _)| host.store().version_after(Some(read)));
         self.version = self.held_version(host).unwrap_or(None).or_else(counted_on);
         if in_doubt || host.degraded() {
             self.deliver(host).await;
@@ -474,9 +480,15 @@ impl Session {
     pub async fn close(mut self, host: &impl SessionHost) {
         let confirmation =
             if self.has_changed == Some(false) { Confirmation::OwnerAlone } else { Confirmation::Quorum };
-        if !self.lock.release(host, confirmation).await {
-            host.reconcile(&self.key).await;
+        if self.lock.release(host, confirmation).await {
+            return;
         }
+        // The write may be only at the owner. A host that keeps no copy needs one to offer it to the others.
+        if let Some((read, ttl_ms)) = self.last_write.filter(|_| self.held_version(host) == Ok(None)) {
+            // If this fails, the owner still has the write.
+            let _ = host.store().write_session(self.key.as_key(), read, self.data(), ttl_ms);
+        }
+        host.reconcile(&self.key).await;
     }
 }
 

@@ -134,6 +134,25 @@ fn a_member_without_the_owner_reads_what_a_client_has_written() {
     stage.run.pass(GOES_ON_MS);
     assert_eq!(stage.visit(1), Ok(None));
     stage.hold_back(0, 1);
+    // Soon after a fault, the client would offer its write by itself.
+    stage.run.pass(2 * GOES_ON_MS);
     assert_eq!(stage.visit(2), Ok(Some(Data { writes: 1, request: 0 })));
+    assert!(stage.state(1) != stage.state(0));
     assert_eq!(stage.visit(1), Ok(Some(Data { writes: 2, request: 1 })));
+}
+
+#[test]
+fn a_host_without_a_copy_offers_a_write_whose_release_is_not_confirmed() {
+    let mut stage = Stage::with_a_session_that_n2_lacks();
+    stage.run.pass(GOES_ON_MS);
+    stage.run.visitors[0].work_ms = Some(40);
+    stage.begin_visit(2);
+    stage.run.pass(30);
+    stage.hold_back(0, 1);
+    let written = Data { writes: 2, request: 1 };
+    let text = written.text(stage.run.visitors[0].padding);
+    stage.until("n0 has the write", |it| it.has(0, &text));
+    stage.until("the request has ended", |it| !it.run.visitors[0].is_busy());
+    stage.play(Fault::KillHost, &[0]);
+    assert_eq!(stage.visit(1), Ok(Some(written)));
 }
