@@ -195,7 +195,7 @@ impl Slots {
             !node.is_leaving()
                 || !node.state().has_reached(StopStep::Ended)
                     && is_counted()
-                    && !self.former_sets.contains(&set_of(node))
+                    && (node.holds_lease() || !self.former_sets.contains(&set_of(node)))
         };
         let nodes: Vec<_> = run
             .running()

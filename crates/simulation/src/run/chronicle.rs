@@ -169,12 +169,13 @@ impl Run {
         }
     }
 
-    /// Whether the last members of the settled cluster have cast their last vote, during a fault. A successor behind a
-    /// partition then lacks their keys.
+    /// Whether the last members of the settled cluster have cast their last vote, during a fault, before any
+    /// successor had the lease.
     fn have_old_members_ended(&self) -> bool {
         let Stretch { members, gone, is_disturbed, .. } = &self.chronicle.stretch;
         let old = || self.members().filter(|(it, ..)| members.contains(&it.node_id) && !gone.contains(&it.node_id));
-        *is_disturbed && old().next().is_some() && old().all(|(.., process)| has_voted(&process.node))
+        let has_successor = self.members().any(|(_, it, process)| !process.is_leaving() && it.holds_lease_at(self.now));
+        *is_disturbed && !has_successor && old().next().is_some() && old().all(|(.., it)| has_voted(&it.node))
     }
 
     /// Whether all members have stopped, and one that has cast its last vote is still saying goodbye. A new cluster can
@@ -344,9 +345,10 @@ impl Run {
         })
     }
 
-    /// Whether a fault has kept two hosts apart both at `from` and at `until`.
-    fn were_apart(&self, node_ids: [&String; 2], from: u64, until: u64) -> bool {
-        let place_of = |node_id: &String| self.hosts.iter().position(|it| it.node_id == *node_id).expect("a host");
-        [from, until].iter().all(|at| self.plan.is_line_troubled(node_ids.map(place_of), *at, at + LAG_MS))
+    /// Whether one fault has kept the writes of `owner` from `replica`, from the first time to the second.
+    fn were_apart(&self, [owner, replica]: [&String; 2], from: u64, until: u64) -> bool {
+        let is_named = |place: HostIndex, node_id: &String| self.hosts[place].node_id == *node_id;
+        let lasting = self.plan.troubles.iter().filter(|it| it.from <= from + LAG_MS && until <= it.until);
+        lasting.filter(|it| is_named(it.place, replica)).any(|it| it.with.is_none_or(|with| is_named(with, owner)))
     }
 }
