@@ -354,11 +354,13 @@ unsafe extern "C" fn write<const HAS_CHANGED: bool>(data: Data, id: Text, value:
     })
 }
 
-unsafe extern "C" fn destroy(_data: Data, id: Text) -> c_int {
+unsafe extern "C" fn destroy(data: Data, id: Text) -> c_int {
     // SAFETY: as in `read`.
-    let id = unsafe { bytes_of(id) };
+    let (opened, id) = unsafe { (opened(data), bytes_of(id)) };
     handle(|host| {
-        let session = Session::new(ini::namespace(), id)?;
+        let mut other = Session::new(ini::namespace(), id)?;
+        let open = opened.as_mut().and_then(|it| it.session.as_mut()).filter(|it| it.has_id(id));
+        let session = open.unwrap_or(&mut other);
         host.run_session(async |calls| session.destroy(calls).await)??;
         if !is_regenerating() {
             host.clear_session_user(in_namespace(id));

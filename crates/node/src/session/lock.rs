@@ -29,7 +29,7 @@ const OWNER_WAIT_MS: u64 = 400;
 const FAULT_OVER_MS: u64 = 2_000;
 
 /// A live holder keeps its lock for at least this many milliseconds, unless the holder's node dies.
-const SAFE_MS: u64 = 200;
+pub(super) const SAFE_MS: u64 = 200;
 
 /// How long a request that only reads waits for one that writes, in milliseconds. A page often writes its session after
 /// it has sent its response.

@@ -136,8 +136,17 @@ pub struct Session {
     is_read_ahead: bool,
     /// Whether the request has written it. `None`: PHP has not said yet, and may have destroyed it.
     has_changed: Option<bool>,
-    /// The version that the script's write has followed, and its TTL in milliseconds.
-    last_write: Option<(Incarnation, u64)>,
+    /// Its write of `data`, unless the script has destroyed the session since.
+    last_write: Option<LastWrite>,
+}
+
+#[derive(Clone, Copy)]
+struct LastWrite {
+    /// The version that it has followed.
+    read: Incarnation,
+    ttl_ms: u64,
+    /// In coarse monotonic milliseconds.
+    at_ms: u64,
 }
 
 /// The result of looking up a session.
@@ -214,8 +223,6 @@ impl Session {
         // If this fails, the write at the end of the request creates the session or reports the error.
         if creates && (is_new || self.lock.is_held()) {
             let _ = self.put(host, b"", ttl_ms, false).await;
-            // The script may yet destroy the session.
-            self.last_write = None;
         } else if creates && host.cas(key, None, Some(b""), ttl_ms).await != Err(Refusal::NoOwner) {
             self.data = Some(Bytes::new());
         }
@@ -427,8 +434,8 @@ impl Session {
             return Err(SessionRefusal::LockLost);
         }
         self.data = Some(data);
-        self.last_write = self.version.or(over).map(|read| (read, ttl_ms));
-        let counted_on = || self.last_write.map(|(read, _)| host.store().version_after(Some(read)));
+        self.last_write = self.version.or(over).map(|read| LastWrite { read, ttl_ms, at_ms: host.now_ms() });
+        let counted_on = || self.last_write.map(|write| host.store().version_after(Some(write.read)));
         self.version = self.held_version(host).unwrap_or(None).or_else(counted_on);
         if in_doubt || host.degraded() {
             self.deliver(host).await;
@@ -460,7 +467,8 @@ impl Session {
     }
 
     /// Deletes the session.
-    pub async fn destroy(&self, host: &impl SessionHost) -> Result<(), Refusal> {
+    pub async fn destroy(&mut self, host: &impl SessionHost) -> Result<(), Refusal> {
+        self.last_write = None;
         // Deletes a diverged write locally too, because the owner may not have it yet.
         let is_ahead = self.awaits_replay(host)? && host.store().del(self.key.as_key(), WriteRole::Degraded)?;
         host.apply(self.key.as_key(), Op::Del).await?;
@@ -480,11 +488,13 @@ impl Session {
     pub async fn close(mut self, host: &impl SessionHost) {
         let confirmation =
             if self.has_changed == Some(false) { Confirmation::OwnerAlone } else { Confirmation::Quorum };
+        // After an earlier write, another request may have had the session and ended it.
+        let last_write = self.last_write.filter(|write| host.now_ms() < write.at_ms + lock::SAFE_MS);
         if self.lock.release(host, confirmation).await {
             return;
         }
         // The write may be only at the owner. A host that keeps no copy needs one to offer it to the others.
-        if let Some((read, ttl_ms)) = self.last_write.filter(|_| self.held_version(host) == Ok(None)) {
+        if let Some(LastWrite { read, ttl_ms, .. }) = last_write.filter(|_| self.held_version(host) == Ok(None)) {
             // If this fails, the owner still has the write.
             let _ = host.store().write_session(self.key.as_key(), read, self.data(), ttl_ms);
         }

@@ -12,7 +12,7 @@ use super::kinds::Write;
 use crate::error::Refusal;
 use crate::kind::Kind;
 use crate::record::{Body, Incarnation, Key, Stamp, State, canonical_integer};
-use crate::store::memory::item::{Form, Item};
+use crate::store::memory::item::{Content, Form, Item};
 use crate::store::{Fail, Loaded, LockedKey, Store, StoreCore, WriteRole};
 
 /// Set in every version. No clock gets that far, so hosts do not raise their clocks to it.
@@ -23,6 +23,9 @@ const LINEAGE: u64 = FLAG - (1 << 40);
 
 /// Set in the version of a delete.
 const DELETED: u64 = 0xffff_ffff;
+
+/// The base of a diverged write that follows a version of which its host has no copy. It is below all real stamps.
+const UNKNOWN_BASE: Stamp = Stamp::from_bits(2);
 
 /// Whether this is the incarnation of a session.
 pub(crate) fn is_version(incarnation: Incarnation) -> bool {
@@ -108,7 +111,18 @@ impl LockedKey<'_, '_> {
             return Ok(false);
         }
         self.new_kind = rival.or(loaded.live()).map(kind_after_use).or(self.new_kind);
-        self.replace_in(&loaded, value, expires_at, Some(version)).map(|()| true)
+        self.replace_in(&loaded, value, expires_at, Some(version))?;
+        self.note_base(&loaded, read).map(|()| true)
+    }
+
+    /// Gives a base to a diverged write that has followed the version `read` without an entry. It would otherwise pass
+    /// for a login, and outlast a logout that this host misses.
+    fn note_base(&mut self, before: &Loaded, read: Incarnation) -> Result<(), Fail> {
+        let is_continued = before.item.is_none() && version(read) & !(FLAG | LINEAGE) > 0xff;
+        match is_continued.then(|| self.pinned_item()).flatten().filter(|item| item.diverged.is_some()) {
+            Some(item) => self.write_with(&Item { stamp: UNKNOWN_BASE, ..item }, Content::Keep),
+            None => Ok(()),
+        }
     }
 
     /// The version for writing `value` over the `loaded` entry; `None`: not a session. Unchanged bytes keep their
@@ -159,6 +173,7 @@ impl Store {
             if !stays {
                 locked.new_kind = loaded.live().map(kind_after_use);
                 locked.replace_in(&loaded, value, loaded.expiry_after(Some(ttl_ms)), Some(version))?;
+                locked.note_base(&loaded, read)?;
             }
             Ok(!stays)
         })
@@ -259,6 +274,25 @@ mod tests {
             write(store, WriteRole::Degraded, &["again"]);
         };
         assert_eq!(after_a_partition(true, again), Body::Bytes("again".into()));
+    }
+
+    #[test]
+    fn a_write_without_a_copy_does_not_pass_for_a_login_after_a_gap() {
+        let owner = host();
+        write(&owner, OLD, &["login", "book"]);
+        let read = copy(&owner).state.incarnation;
+        let set = |over| Op::Set { value: "pen".into(), ttl_ms: None, kind: None, over: Some(over) };
+        let stays = |write: &dyn Fn(&Store)| {
+            let (cut_off, after_logout) = (host(), host());
+            write(&cut_off);
+            let mut sent = copy(&cut_off);
+            crate::store::note_gap(&mut sent.state, Stamp::NONE);
+            after_logout.replay(&sent, Term::from_bits(2));
+            after_logout.held(KEY).unwrap().is_some()
+        };
+        assert!(!stays(&|store| assert_eq!(store.write_session(KEY, read, b"pen", 60_000), Ok(true))));
+        assert!(!stays(&|store| _ = store.execute(KEY, &set(read), WriteRole::Degraded)));
+        assert!(stays(&|store| _ = store.execute(KEY, &set(store.version_after(None)), WriteRole::Degraded)));
     }
 
     #[test]
