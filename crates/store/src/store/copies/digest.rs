@@ -83,10 +83,11 @@ impl Store {
     /// The local state of a key, if an earlier owner wrote it and it comes after `copy`, the state of the owner of
     /// `term`. A local state of `term` itself does not count: the owner wrote it after it sent `copy`.
     ///
-    /// But a tombstone of `term` does. The owner may have kept none for that expiry, and have replayed an older write since.
+    /// But the tombstone of another write does. The owner may have kept none for its expiry, and have replayed an older one.
     pub fn outranks(&self, copy: &KeyState, term: Term) -> Option<State> {
         let mine = self.state(copy.key.as_key()).ok()??;
-        let is_news = (mine.term < term || mine.term == term && mine.is_tombstone()) && mine.comes_after(&copy.state);
+        let ends_other_write = mine.is_tombstone() && mine.incarnation != copy.state.incarnation;
+        let is_news = (mine.term < term || mine.term == term && ends_other_write) && mine.comes_after(&copy.state);
         (is_news && !self.is_pending(copy.key.as_key())).then_some(mine)
     }
 
