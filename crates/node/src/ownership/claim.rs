@@ -27,8 +27,10 @@ impl Ownership {
             let outranked = self.peers.outranked_slots();
             let slots = self.decide(|state, facts| state.slots_to_claim(facts, outranked));
             if !slots.is_empty() {
+                self.replicator.want_claimed(slots.clone());
                 self.claim(&slots).await;
                 self.unclaim();
+                self.replicator.want_claimed(SlotSet::new());
             }
             if !slots.is_empty() || !self.decide(State::end_claims) {
                 self.state.lock().scanned_at = None;

@@ -52,6 +52,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::peers::Peers;
+use crate::slots::SlotSet;
 use crate::task;
 
 /// Most entries taken from the store at a time.
@@ -152,8 +153,12 @@ pub struct Replicator {
 struct ReplicatorState {
     /// Which host keeps which copies, in the current view.
     scope: Arc<Scope>,
-    /// The copies that this host wants under `scope`.
+    /// The copies that this host wants: those of `scope`, and those of `claimed`.
     wanted: Wanted,
+    /// See [`Replicator::want_claimed`].
+    claimed: SlotSet,
+    /// `scope` has changed since `claimed` was set.
+    has_scope_changed: bool,
     regained: regained::Regained,
     position: u64,
     /// Position since which the same members keep the bytes of large values.
@@ -258,12 +263,8 @@ impl Replicator {
         if !scope.same_members(&before) {
             inner.replicas_since = inner.position;
             self.peers.table().set_copies_all(scope.copies_all());
-            let wanted = scope.wanted();
-            if inner.wanted != wanted {
-                inner.regained.note_wanted(&wanted);
-                inner.wanted = wanted;
-                inner.senders.iter_mut().for_each(|(node_id, sender)| self.pull_wanted(node_id, sender));
-            }
+            inner.has_scope_changed = true;
+            self.update_wanted(&mut inner);
             self.supply_new_replicas(&before, &scope);
         }
         inner.forget_departed_receivers(&view);
@@ -271,6 +272,28 @@ impl Replicator {
         drop(inner);
         self.acked.notify_waiters();
         self.publish_witness();
+    }
+
+    /// Keeps wanting the `slots` of a claim until the next call, in any view. A released slot is taken with the copies
+    /// that this host has, so it must neither miss their last changes nor drop them. It must want these slots already.
+    pub fn want_claimed(self: &Arc<Self>, slots: SlotSet) {
+        let mut inner = self.inner.lock();
+        inner.claimed = slots;
+        if std::mem::take(&mut inner.has_scope_changed) {
+            self.update_wanted(&mut inner);
+        }
+    }
+
+    fn update_wanted(self: &Arc<Self>, inner: &mut ReplicatorState) {
+        let mut wanted = inner.scope.wanted();
+        if let Wanted::Slots(slots) = &mut wanted {
+            slots.add(&inner.claimed);
+        }
+        if inner.wanted != wanted {
+            inner.regained.note_wanted(&wanted);
+            inner.wanted = wanted;
+            inner.senders.iter_mut().for_each(|(node_id, sender)| self.pull_wanted(node_id, sender));
+        }
     }
 
     /// Which host keeps which copies, in the current view.

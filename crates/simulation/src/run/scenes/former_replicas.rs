@@ -1,4 +1,4 @@
-//! A host is no replica of a large value any more, and the hosts that should have the bytes do not.
+//! A host is no replica any more, but its copy is still needed.
 
 use super::stage::{Stage, Traffic};
 use super::*;
@@ -39,4 +39,27 @@ fn a_former_replica_keeps_its_bytes_while_it_leaves() {
     stage.play(Fault::Leave, &[0, 1]);
     stage.never_for(DROPPED_MS, "n1 has dropped the bytes", |it| it.has_placeholder(1));
     assert!(stage.is_authority(0));
+}
+
+/// The owner may release the slot at any moment of the claim, and then counts on the claimant's copy.
+#[test]
+fn a_claimant_that_is_no_keeper_any_more_follows_the_slot_until_its_claim_ends() {
+    let mut stage = Stage::empty(3);
+    stage.run.world.config.copy_all_max = 1;
+    stage.bring_up(&[0, 2]);
+    stage.set(0, b"old");
+    stage.until_all_have("old");
+    // A claim of its own would end this one, but a host that gives slots away makes none.
+    let want_claimed = |stage: &Stage, slots: &[u16]| {
+        let process = stage.run.hosts[2].process.as_ref().expect("a running node");
+        process.enter(|_| process.node.replicator.want_claimed(slots.iter().copied().collect()));
+    };
+    want_claimed(&stage, &[stage.slot()]);
+    stage.bring_up(&[1]);
+    stage.never_for(DROPPED_MS, "n2 has dropped its copy", |it| it.state(2).is_none());
+    stage.set(0, b"new");
+    stage.until_all_have("new");
+
+    want_claimed(&stage, &[]);
+    stage.until("n2 has dropped its copy", |it| it.state(2).is_none());
 }
