@@ -1073,6 +1073,20 @@ fn a_diverged_expiry_leaves_a_tombstone_for_the_copies_of_its_counter() {
 }
 
 #[test]
+fn a_counter_that_outlives_a_tombstone_ends_what_that_has_ended() {
+    let [first, second, third, late] = [1_000; 4].map(Host::new);
+    first.store.incr(KEY, 10, None, owner(1)).unwrap();
+    replicate(&first, &late);
+    first.store.del(KEY, owner(1)).unwrap();
+    second.store.incr(KEY, 2, None, WriteRole::Degraded).unwrap();
+    replicate(&first, &second);
+
+    hand_off(&second, &third, 2);
+    replicate(&third, &late);
+    assert_eq!(late.value(), Some(2));
+}
+
+#[test]
 fn an_owner_without_an_entry_takes_the_end_markers_of_a_handoff() {
     let [first, second, third] = [1_000; 3].map(Host::new);
     first.store.incr(KEY, 10, None, owner(1)).unwrap();

@@ -11,7 +11,7 @@ use super::states::{ended, ends_state, is_superseded, read};
 use crate::kind::Kind;
 use crate::record::{Body, Diverged, Key, Lane, Share, Shares, Stamp, State, UNREAD};
 use crate::store::TOMBSTONE_GRACE_MS;
-use crate::store::memory::item::{Content, Item, expiry_after, is_lasting};
+use crate::store::memory::item::{Absence, Content, Item, expiry_after, is_lasting};
 use crate::store::memory::layout::Meta;
 use crate::store::ops::session::{is_newer, is_version, kind_after_use};
 
@@ -301,6 +301,8 @@ impl Facts<'_> {
                 let mut kept = Item { term, stamp, diverged, flags: Meta::PENDING | Meta::DIRTY, shares, ..*local };
                 // The delete has not seen this incarnation. The owner takes it with a reading from after the delete.
                 let now = self.new_stamp();
+                // This host may become the owner, and must then end the copies that have missed the delete.
+                kept.shares.join_ends(&Absence::default().end_markers(&item, local.incarnation, now));
                 let is_named = is_lasting(key.is_limit(), local.ttl_ms(now_ms));
                 kept.shares.open(
                     local.incarnation,
