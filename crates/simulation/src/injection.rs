@@ -153,9 +153,12 @@ impl FaultyHandler {
                 self.played();
                 Err(Box::new(Response::Done))
             }
-            (Injection::KeepSlots, Request::Claim { slots, .. }) => {
-                Err(Box::new(Response::Claimed { term: Term::NONE, released: slots, owners: Vec::new() }))
-            }
+            (Injection::KeepSlots, Request::Claim { slots, .. }) => Err(Box::new(Response::Claimed {
+                term: Term::NONE,
+                released: slots,
+                owners: Vec::new(),
+                has_dropped: false,
+            })),
             (Injection::RedirectToCaller, Request::Call(call)) if matches!(call.op, Op::Set { .. }) => {
                 self.played();
                 Err(Box::new(Response::NotOwner { owner: Some(peer.node_id.clone()), term: Term::with_count(100) }))

@@ -106,7 +106,7 @@ variants! {
         0x85 => Acked { position, full, vouches, shortage }:
             position = read_position, full, (vouches, shortage) as flag_and_option;
         0x86 => Page { copies, next }: copies, next;
-        0x87 => Claimed { term, released, owners }: term, released, owners;
+        0x87 => Claimed { term, released, owners, has_dropped: false }: term, released, owners;
         0x88 => Done {};
         0x89 => Shares(results): results = up_to(SHARES_MAX);
         0x8a => Results { results, left, kept_from }: (left, kept_from) as flag_and_stamp, results;
@@ -123,6 +123,7 @@ variants! {
         0xb0 => Surveyed(page): page;
         0xb1 => Raised { differing }: differing;
         0xb2 => Compared(page): page;
+        0xb3 => Claimed { term, released, owners, has_dropped: true }: term, released, owners;
     }
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kv_net::dataplane::Peer;
-use kv_net::wire::message::{Response, SlotRange};
+use kv_net::wire::message::{Response, SlotRange, Standing};
 use kv_store::record::Term;
 use kv_store::segment::table::Owner;
 use tokio::time::Instant;
@@ -25,7 +25,7 @@ impl Ownership {
             let is_member = |node_id: &String| view.member(node_id).is_none_or(|member| !member.info.client);
             let holders = self.peers.lease().possible_holders(&view, self.peers.since_boot_ms());
             let owners = holders.into_iter().filter(is_member).collect();
-            return Response::Claimed { term: Term::NONE, released: Vec::new(), owners };
+            return Response::Claimed { term: Term::NONE, released: Vec::new(), owners, has_dropped: false };
         }
         let slots = SlotSet::of(&ranges);
         if slots.overlaps(&self.peers.owned()) {
@@ -39,8 +39,15 @@ impl Ownership {
             _ => return refusal,
         };
         let owners = self.agree(&peer, &slots);
+        let can_read_drop = view.member(&peer.node_id).is_some_and(|it| Standing::is_in(it.info.protocol));
+        let has_dropped = can_read_drop && slots.overlaps(&self.state.lock().dropped);
         let released = if mine.is_empty() { Some(mine) } else { self.release(&peer.node_id, &mine, synced_to).await };
-        released.map_or(refusal, |released| Response::Claimed { term, released: released.ranges(), owners })
+        released.map_or(refusal, |released| Response::Claimed {
+            term,
+            released: released.ranges(),
+            owners,
+            has_dropped,
+        })
     }
 
     /// See [`kv_store::store::Store::settle_from`]. In a very large store it ends early, or the claim would time out.

@@ -17,6 +17,11 @@ impl Ownership {
         &self.store.annex().unwitnessed
     }
 
+    /// This host is dropping its copies after an absence. It is no witness of a slot until that has an owner again.
+    pub fn note_drop(&self) {
+        self.state.lock().dropped = SlotSet::all();
+    }
+
     /// This node is about to answer for `slots` with the copies of the `heard` members. Flags the slots that may lack a
     /// confirmed write, and waits until the connected nodes know of them.
     pub(super) async fn flag_unwitnessed(&self, view: &View, heard: &BTreeSet<String>, slots: &SlotSet) {

@@ -399,11 +399,9 @@ fn arb_response() -> impl Strategy<Value = Response> {
             }
         ),
         (arb_copies(), any::<Option<u64>>()).prop_map(|(copies, next)| Response::Page { copies, next }),
-        (arb_term(), arb_slots(), vec(".{0,20}", 0..3)).prop_map(|(term, released, owners)| Response::Claimed {
-            term,
-            released,
-            owners
-        }),
+        (arb_term(), arb_slots(), vec(".{0,20}", 0..3), any::<bool>()).prop_map(
+            |(term, released, owners, has_dropped)| Response::Claimed { term, released, owners, has_dropped }
+        ),
         Just(Response::Done),
         arb_slots().prop_map(|contested| Response::Announced { contested }),
         vec(handoff_result, 0..4).prop_map(Response::Shares),

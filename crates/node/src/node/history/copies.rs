@@ -65,7 +65,9 @@ pub async fn drop_all(node: &Node, round: &Round<'_>, loss: Loss) {
         node.want_snapshot();
     }
     let mut inherited = of_isolation(node, round, absence);
-    if loss != Loss::Isolation {
+    if loss == Loss::Isolation {
+        node.ownership.note_drop();
+    } else {
         inherited = of_snapshot(node, round, absence);
         change_terms(node, |_| Term::NONE);
     }

@@ -43,6 +43,7 @@ impl State {
         let contested = slots.minus(&news).minus(&known.minus(outranked).minus(&to_defend));
         let mut accepted = known;
         accepted.add(&news);
+        self.dropped.remove(&accepted);
         Verdict { news, accepted, contested }
     }
 

@@ -28,6 +28,8 @@ pub struct Holders {
     /// The voter sets that have ended before this node had the copies of their quorum.
     former_sets: Vec<Voters>,
     left: BTreeMap<Voter, Departure>,
+    /// The members that have dropped their copies of a claimed slot, and with them the writes that they had confirmed.
+    pub(super) have_dropped: BTreeSet<String>,
 }
 
 /// A member that keeps no keys any more.
@@ -80,8 +82,9 @@ impl Holders {
     }
 
     /// Call it when this node has finished its takeovers.
-    pub(super) fn forget_former_sets(&mut self) {
+    pub(super) fn end_takeovers(&mut self) {
         self.former_sets.clear();
+        self.have_dropped.clear();
     }
 
     fn all(&self) -> BTreeSet<Voter> {
@@ -103,7 +106,8 @@ impl Holders {
         self.forget_replaced(facts.now);
         let all = self.all();
         let is_here = |voter: &Voter| view.member(&voter.node_id).is_some_and(|it| it.info.voter_id == voter.id);
-        let is_heard = |it: &Voter| is_here(it) && (view.is_me(&it.node_id) || heard.contains(&it.node_id));
+        let has_copies = |it: &Voter| is_here(it) && !self.have_dropped.contains(&it.node_id);
+        let is_heard = |it: &Voter| has_copies(it) && (view.is_me(&it.node_id) || heard.contains(&it.node_id));
         let mut unheard: BTreeSet<Voter> = view.voters.all().chain(all.clone()).filter(|it| !is_heard(it)).collect();
         // A leaver passes on the writes of its own slots, but not those that it has witnessed. So it is harmless only
         // while no owner is missing.

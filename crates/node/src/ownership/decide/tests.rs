@@ -125,7 +125,7 @@ impl Node {
 
 fn agrees(released: &SlotSet, owners: &[&str]) -> Option<Response> {
     let owners = owners.iter().map(|it| it.to_string()).collect();
-    Some(Response::Claimed { term: TERM, released: released.ranges(), owners })
+    Some(Response::Claimed { term: TERM, released: released.ranges(), owners, has_dropped: false })
 }
 
 fn none() -> SlotSet {

@@ -247,6 +247,29 @@ fn above_copy_all_max_a_takeover_that_hears_no_keeper_flags_the_slot() {
     stage.assert_second_winner_is_flagged_among(&all_but(&keepers));
 }
 
+/// The keepers return before the takeover, so it hears them. But a full memory has cost a tombstone meanwhile.
+#[test]
+fn a_slot_is_flagged_after_its_keepers_have_dropped_their_copies() {
+    let (mut stage, hosts) = Stage::of_seven(|run| run.world.config.copy_all_max = 4);
+    let keepers = stage.keepers();
+    let others = all_but(&keepers);
+    assert!(stage.locks_within(&keepers));
+    stage.cut(&keepers, &others, Traffic::All);
+    stage.until("the others miss the keepers", |it| others.iter().all(|at| it.view(*at).members.len() == others.len()));
+    // A silent member holds the takeover up for a second.
+    let scope = stage.node(others[0]).replicator.scope();
+    let is_claimant = |place: &HostIndex| stage.run.hosts[*place].node_id == scope.keepers(stage.slot())[0];
+    let (claimant, members): (Vec<HostIndex>, Vec<HostIndex>) = others.iter().copied().partition(is_claimant);
+    stage.cut(&claimant, &members[..1], Traffic::Tcp);
+    stage.run.pass(kv_node::gap::LEASES_APART_MS);
+    stage.run.free_a_tombstone();
+    stage.run.heal();
+    stage.until("the keepers have dropped the lock", |it| keepers.iter().all(|place| it.state(*place).is_none()));
+    assert!(!others.iter().any(|place| stage.holds(*place)));
+    stage.until("all hosts serve", Stage::all_serve);
+    stage.assert_second_winner_is_flagged_among(&hosts);
+}
+
 /// The call still waits for its second replica when that leaves the owner's view.
 #[test]
 fn above_copy_all_max_a_minority_confirms_no_lock_with_its_own_replicas() {
