@@ -15,6 +15,9 @@ const WAIT_MAX_MS: u64 = 200;
 /// An attempt to connect that began before the heal takes so long.
 const CONNECT_MS: u64 = 1_000;
 
+/// A dead host has left the view of a host that has run for so long. A paused host begins to count when it wakes.
+const DETECTION_MS: u64 = 1_500;
+
 pub fn check(run: &Run, verdict: &mut Verdict) {
     for visitor in &run.visitors {
         verdict.visits += visitor.visits.len() as u64;
@@ -25,8 +28,11 @@ pub fn check(run: &Run, verdict: &mut Verdict) {
 }
 
 fn waits(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
+    let has_holder_died = visitor.visits.iter().any(|it| it.opened.is_some() && it.done.is_none());
+    let unlocked_at = if has_holder_died { run.plan.heal + DETECTION_MS } else { 0 };
     // A connection that has stood through a cut stays silent until the simulated kernel sends again.
-    let reachable_at = |visit: &Visit| (visit.at.max(run.plan.heal) + CONNECT_MS).max(run.chronicle.disturbed_at);
+    let connected_at = |visit: &Visit| (visit.at.max(run.plan.heal) + CONNECT_MS).max(run.chronicle.disturbed_at);
+    let reachable_at = |visit: &Visit| connected_at(visit).max(unlocked_at);
     let is_late = |visit: &&Visit| visit.opened.is_some_and(|(at, _)| at > reachable_at(visit) + WAIT_MAX_MS);
     let late = visitor.visits.iter().find(is_late);
     verdict.violations.extend(late.map(|visit| format!("session {}: waited too long: {visit:?}", visitor.id)));
