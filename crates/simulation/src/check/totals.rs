@@ -79,6 +79,7 @@ impl Ending<'_> {
         }
         claims.push((Exception::DiedWithOnlyCopy, unanswered));
         claims.push((Exception::CutOffWithOnlyCopy, only_copies(Exception::CutOffWithOnlyCopy)));
+        claims.extend(run.watcher.keys.discarded(self.key));
         claims
     }
 }

@@ -34,6 +34,8 @@ struct KeyHistory {
     written: BTreeMap<(Incarnation, Option<u32>), Stamp>,
     /// When its bytes were last found to have died with their hosts.
     lost_bytes: Option<(u64, Exception)>,
+    /// The amounts that returning hosts have discarded, because the counter had died.
+    discarded: Vec<(Exception, i128)>,
     /// By origin: the tombstones that this segment has had.
     deletes: BTreeMap<u64, Vec<State>>,
     /// By incarnation: the stamps with which owners have written it.
@@ -69,6 +71,11 @@ impl Keys {
     /// The exception by which the bytes of `key` were lost after `since`. Its owner then falls back, or deletes it.
     pub fn lost_bytes(&self, key: usize, since: u64) -> Option<Exception> {
         self.histories[key].lost_bytes.filter(|(at, _)| *at >= since).map(|(_, exception)| exception)
+    }
+
+    /// The amounts that returning hosts have counted on `key` after it had died, and have discarded when they joined.
+    pub fn discarded(&self, key: usize) -> &[(Exception, i128)] {
+        &self.histories[key].discarded
     }
 
     pub fn check(
@@ -339,9 +346,11 @@ impl Check<'_> {
         };
         let shares = if entry.state.is_some() { &entry.shares } else { &change.before.shares };
         if let Some(share) = shares.iter().find(is_undelivered) {
-            // The counter has ended with the last member, so a returning host takes it for deleted.
-            let has_ended = entry.state.is_none() && self.run.chronicle.have_all_died_since(self.first_call_at());
-            let exception = (has_ended && change.before.is_returning).then_some(Exception::AllDied);
+            // The counter has died with all hosts that had it, so a returning host takes it for deleted.
+            let is_discarded = entry.state.is_none() && change.before.is_returning;
+            let exception = self.run.all_copies_died(slot, self.first_call_at()).filter(|_| is_discarded);
+            let amount = shares.iter().filter(is_undelivered).map(|it| i128::from(it.amount)).sum();
+            self.history.discarded.extend(exception.map(|exception| (exception, amount)));
             self.fail_unless(
                 exception,
                 Invariant::PendingUntilDelivered,

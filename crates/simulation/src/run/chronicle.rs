@@ -124,11 +124,6 @@ impl Chronicle {
     pub fn second_cluster(&self, at: u64) -> Option<Exception> {
         self.second_cluster_at.filter(|founded| !self.has_settled(*founded, at)).map(|_| Exception::SecondCluster)
     }
-
-    /// Whether all members with keys have been gone at once since `at`.
-    pub fn have_all_died_since(&self, at: u64) -> bool {
-        self.losses.iter().any(|loss| loss.is_all && loss.at >= at)
-    }
 }
 
 impl Run {
@@ -326,6 +321,12 @@ impl Run {
                 loss.is_all.then_some(Exception::AllDied)
             }
         })
+    }
+
+    /// The exception if all members that had the small keys of `slot` have been gone at once since `at`.
+    pub fn all_copies_died(&self, slot: u16, at: u64) -> Option<Exception> {
+        let have_all_died = self.chronicle.losses.iter().any(|loss| loss.is_all && loss.at >= at);
+        have_all_died.then_some(Exception::AllDied).or_else(|| self.keepers_died(slot, Size::Small, at))
     }
 
     fn keepers_died(&self, slot: u16, size: Size, at: u64) -> Option<Exception> {
