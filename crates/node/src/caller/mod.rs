@@ -35,7 +35,7 @@ use std::sync::atomic::Ordering;
 use crate::lease::LEASE_MS;
 use crate::wait::Waits;
 use bytes::{Bytes, BytesMut};
-use kv_net::wire::message::{Call, Reply, Request};
+use kv_net::wire::message::{Call, Keeps, Reply, Request};
 use kv_store::config::Config;
 use kv_store::metrics::Dropped;
 use kv_store::ratelimit::{Decision, Hit, Rule};
@@ -58,10 +58,17 @@ pub fn spend_allowance(store: &Store, config: &Config, key: Key<'_>, rule: &Rule
     store.spend_allowance(owner, key, rule, hit, 2 * config.replicate_ms + 10)
 }
 
-/// Whether the caller's host stores the state of `reply`. A read leaves only a counter, for a degraded increment to go on from.
-pub(crate) fn updates_copy(call: &Call, reply: &Reply) -> bool {
+/// How much the caller's host stores of the state in `reply`, if it `keeps` so much of the key's batches.
+pub(crate) fn kept_of_reply(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> Keeps {
+    // A read leaves only a counter, for a degraded increment to go on from.
     let is_counter = reply.state.as_ref().is_some_and(|state| state.counted().is_some());
-    !call.op.is_read() || is_counter && !reply.degraded
+    if call.op.is_read() && (!is_counter || reply.degraded) {
+        return Keeps::Nothing;
+    }
+    // Without the owner, this host would read a value that its own call has replaced.
+    let replaces = reply.outcome.has_changed() && !matches!(call.op, Op::Expire { .. });
+    let has_older = || matches!(store.held(call.key.as_key()), Ok(Some(_)));
+    if keeps == Keeps::Nothing && replaces && has_older() { Keeps::Whole } else { keeps }
 }
 
 /// Read your writes for a direct call to the owner. If every host has every key, updates this host's copy before the

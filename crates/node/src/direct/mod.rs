@@ -24,7 +24,7 @@ use kv_store::store::{Applied, Held, Op, Outcome, Store};
 pub use own::{PART_FOR_WITNESS, decide};
 
 use crate::caller::{
-    amount, direct_owner, estimate, expect_counter, leave_for_node, may_have_late_writes, updates_copy, watch_lock,
+    amount, direct_owner, estimate, expect_counter, kept_of_reply, leave_for_node, may_have_late_writes, watch_lock,
 };
 
 /// One part in this many of a read's time is reserved for asking members other than the owner.
@@ -242,8 +242,8 @@ fn keep_states(store: &Store, calls: &[Call], answer: DirectReplies) -> (Vec<Rep
 }
 
 fn keep_state(store: &Store, call: &Call, reply: &Reply, keeps: Keeps) -> bool {
-    let is_wanted = keeps != Keeps::Nothing && updates_copy(call, reply);
-    let Some(mut state) = state_after(call, reply).filter(|_| is_wanted) else { return true };
+    let keeps = kept_of_reply(store, call, reply, keeps);
+    let Some(mut state) = state_after(call, reply).filter(|_| keeps != Keeps::Nothing) else { return true };
     if let Some(len) = state.byte_len() {
         let has_bytes = matches!(state.body, Body::Bytes(_));
         if !has_bytes || keeps == Keeps::Placeholder {

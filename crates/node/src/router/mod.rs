@@ -35,7 +35,7 @@ use tokio::time::Instant;
 
 use self::apply::Caller;
 use crate::caller::{
-    Group, apply_degraded, can_be_abandoned, expect_counter, is_overtaken, may_have_late_writes, updates_copy,
+    Group, apply_degraded, can_be_abandoned, expect_counter, is_overtaken, kept_of_reply, may_have_late_writes,
     with_known_amounts,
 };
 use crate::hinted_handoff::HintedHandoff;
@@ -426,12 +426,14 @@ impl Router {
 
     /// Read your writes: the caller's own copy is up to date before its call returns.
     fn keep_copy(&self, call: &Call, reply: &Reply) {
-        let Some(state) = reply.state.as_ref().filter(|_| updates_copy(call, reply)) else { return };
-        let mut state = state.clone();
+        let Some(state) = &reply.state else { return };
         let len = state.byte_len();
-        match (self.replicator.keeps(call.key.as_key(), len), len, &call.op) {
-            // A key that is not replicated to this host would become stale here.
-            (Keeps::Nothing, ..) => return,
+        let keeps = kept_of_reply(&self.store, call, reply, self.replicator.keeps(call.key.as_key(), len));
+        if keeps == Keeps::Nothing {
+            return;
+        }
+        let mut state = state.clone();
+        match (keeps, len, &call.op) {
             (Keeps::Placeholder, Some(len), _) if !state.is_diverged_set() => state.body = Body::Placeholder { len },
             // The owner does not echo the bytes of a `set`.
             (_, Some(len), Op::Set { value, .. })

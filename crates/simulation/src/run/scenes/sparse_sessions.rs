@@ -1,6 +1,7 @@
 //! Above `copy_all_max`, a request runs on a host that has no copy of its session.
 
 use kv_store::error::SessionRefusal;
+use kv_store::record::{KeyBuf, KeyState};
 
 use super::stage::{GOES_ON_MS, Stage, Traffic, is_placed};
 use super::*;
@@ -156,4 +157,15 @@ fn a_host_without_a_copy_offers_a_write_whose_release_is_not_confirmed() {
     stage.until("the request has ended", |it| !it.run.visitors[0].is_busy());
     stage.play(Fault::KillHost, &[0]);
     assert_eq!(stage.visit(1), Ok(Some(written)));
+}
+
+#[test]
+fn a_host_that_is_cut_off_reads_its_last_write_in_place_of_a_leftover_copy() {
+    let mut stage = Stage::with_a_session_that_n2_lacks();
+    stage.run.pass(GOES_ON_MS);
+    let leftover = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(0).expect("the session") };
+    stage.store(2).apply_copy(&leftover, true);
+    assert_eq!(stage.visit(2), Ok(Some(Data { writes: 1, request: 0 })));
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    assert_eq!(stage.visit(2), Ok(Some(Data { writes: 2, request: 1 })));
 }
