@@ -120,5 +120,8 @@ impl Ownership {
 
     fn set_tenure(&self, slots: &SlotSet, tenure: Tenure) {
         slots.iter().for_each(|slot| self.store.annex().provisional.set(slot, tenure == Tenure::Provisional));
+        if tenure == Tenure::Sure {
+            self.state.lock().dropped.remove(slots);
+        }
     }
 }

@@ -21,11 +21,14 @@ impl Ownership {
     /// Serves a claim. The reply to a claim without slots names every member that may hold the lease.
     pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
         let view = self.peers.view();
+        let can_read_drop = view.member(&peer.node_id).is_some_and(|it| Standing::is_in(it.info.protocol));
+        let has_dropped = |slots: &SlotSet| can_read_drop && slots.overlaps(&self.state.lock().dropped);
         if ranges.is_empty() {
             let is_member = |node_id: &String| view.member(node_id).is_none_or(|member| !member.info.client);
             let holders = self.peers.lease().possible_holders(&view, self.peers.since_boot_ms());
             let owners = holders.into_iter().filter(is_member).collect();
-            return Response::Claimed { term: Term::NONE, released: Vec::new(), owners, has_dropped: false };
+            let has_dropped = has_dropped(&SlotSet::all());
+            return Response::Claimed { term: Term::NONE, released: Vec::new(), owners, has_dropped };
         }
         let slots = SlotSet::of(&ranges);
         if slots.overlaps(&self.peers.owned()) {
@@ -39,8 +42,7 @@ impl Ownership {
             _ => return refusal,
         };
         let owners = self.agree(&peer, &slots);
-        let can_read_drop = view.member(&peer.node_id).is_some_and(|it| Standing::is_in(it.info.protocol));
-        let has_dropped = can_read_drop && slots.overlaps(&self.state.lock().dropped);
+        let has_dropped = has_dropped(&slots);
         let released = if mine.is_empty() { Some(mine) } else { self.release(&peer.node_id, &mine, synced_to).await };
         released.map_or(refusal, |released| Response::Claimed {
             term,

@@ -67,13 +67,14 @@ impl Ownership {
             }
         }
         let mut confirmed = true;
-        while let Some((_, reply)) = asked.next().await {
+        while let Some((node_id, reply)) = asked.next().await {
             match reply {
                 Ok(Response::Announced { contested }) => {
                     confirmed &= contested.is_empty();
                     self.contest(&SlotSet::of(&contested));
                 }
-                Ok(Response::Claimed { owners, .. }) => {
+                Ok(Response::Claimed { owners, has_dropped, .. }) => {
+                    self.state.lock().holders.have_dropped.extend(has_dropped.then_some(node_id));
                     confirmed &= owners.iter().all(|node_id| view.has(node_id));
                 }
                 _ => confirmed = false,

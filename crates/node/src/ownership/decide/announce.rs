@@ -43,7 +43,6 @@ impl State {
         let contested = slots.minus(&news).minus(&known.minus(outranked).minus(&to_defend));
         let mut accepted = known;
         accepted.add(&news);
-        self.dropped.remove(&accepted);
         Verdict { news, accepted, contested }
     }
 

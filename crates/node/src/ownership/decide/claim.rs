@@ -201,6 +201,5 @@ impl State {
         self.has_abandoned_slots = false;
         self.claimed = SlotSet::new();
         self.contested.remove(slots);
-        self.dropped.remove(slots);
     }
 }

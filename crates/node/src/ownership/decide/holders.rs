@@ -29,7 +29,7 @@ pub struct Holders {
     former_sets: Vec<Voters>,
     left: BTreeMap<Voter, Departure>,
     /// The members that have dropped their copies of a claimed slot, and with them the writes that they had confirmed.
-    pub(super) have_dropped: BTreeSet<String>,
+    pub have_dropped: BTreeSet<String>,
 }
 
 /// A member that keeps no keys any more.
