@@ -49,6 +49,7 @@ mod kind {
     pub const MET: u8 = 0xa5;
     pub const SURVEYED: u8 = 0xb0;
     pub const COMPARED: u8 = 0xb2;
+    pub const CLAIMED_AFTER_DROP: u8 = 0xb3;
 }
 
 const COPY_LEN_MIN: usize = KeyState::LEN_MIN;
@@ -518,7 +519,7 @@ fn all_256_types_are_known_or_refused() {
         let unknown = Err(WireError::UnknownType(kind));
         assert_eq!(decode_request(frame.clone()) == unknown.clone().map(|()| (0, Request::Ping)), !is_request(kind));
         let known = RESPONSES.contains(&kind)
-            || (kind::SURVEYED..=kind::COMPARED).contains(&kind)
+            || (kind::SURVEYED..=kind::CLAIMED_AFTER_DROP).contains(&kind)
             || kind == kind::ERROR
             || (kind::WAS_CONNECTED_REPLY..=kind::MET).contains(&kind);
         assert_eq!(
