@@ -60,7 +60,8 @@ pub struct OnlyCopy {
 pub struct Copies {
     /// By host. `None`: the machine is off.
     mirrors: Vec<Option<Mirror>>,
-    folds: Folds,
+    /// By key. Two keys can have the same incarnation.
+    folds: Vec<Folds>,
     pub only_copies: Vec<OnlyCopy>,
 }
 
@@ -109,6 +110,7 @@ impl Mirror {
 impl Copies {
     pub fn refresh(&mut self, run: &Run) -> Vec<Change> {
         self.mirrors.resize(run.hosts.len(), None);
+        self.folds.resize_with(run.workload.keys.len(), Folds::default);
         let mut changes = Vec::new();
         for host in &run.hosts {
             let origin = run.origin(host.place);
@@ -137,7 +139,7 @@ impl Copies {
             let entries = sealed.flat_map(|host| &self.mirrors[host.place]).map(|mirror| &mirror.entries[*key]);
             let known = entries.filter(|entry| !entry.is_returning).flat_map(|entry| &entry.shares);
             let state = self.mirrors[*place].as_ref().and_then(|mirror| mirror.entries[*key].state.as_ref());
-            let shares = self.folds.undo(state, known);
+            let shares = self.folds[*key].undo(state, known);
             self.mirrors[*place].as_mut().expect("a running machine").entries[*key].shares = shares;
         }
         changes
