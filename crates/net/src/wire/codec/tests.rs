@@ -48,7 +48,6 @@ mod kind {
     pub const WAS_CONNECTED_REPLY: u8 = 0xa0;
     pub const MET: u8 = 0xa5;
     pub const SURVEYED: u8 = 0xb0;
-    pub const COMPARED: u8 = 0xb2;
     pub const CLAIMED_AFTER_DROP: u8 = 0xb3;
 }
 
