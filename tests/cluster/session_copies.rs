@@ -48,3 +48,25 @@ fn only_replicas_keep_sessions_when_memory_is_half_full() {
     let opened = opened_in_isolation(cluster);
     assert!((1..SESSIONS).contains(&opened), "{opened}");
 }
+
+/// Laravel's handler reads with `ephpm_kv_get_fresh()`, and writes with `ephpm_kv_set()`.
+#[test]
+fn a_host_without_a_copy_continues_the_session_that_a_framework_has_read() {
+    let settings = [("copy_all_max", "2"), ("replicas", "1")];
+    let mut cluster = Cluster::with(3, |spec| spec.ini.extend(settings.map(|(name, to)| (name.into(), to.into()))));
+    let for_each =
+        |code: &str| format!("for ($i = 0; $i < {SESSIONS}; $i++) {{ $key = \"session:{{id$i}}\"; {code} }}");
+    let read = for_each("echo ephpm_kv_get_fresh($key);");
+    cluster.hosts[0].run(&for_each("ephpm_kv_set($key, 'login', 600);"));
+    assert_eq!(cluster.hosts[2].run(&read), "login".repeat(SESSIONS));
+    cluster.hosts[2].run(&for_each("ephpm_kv_set($key, 'book', 600);"));
+
+    cluster.hosts[..2].iter().for_each(|host| host.stop());
+    cluster.hosts[2].wait_metric("ephpm_kv_members", 1.0);
+    cluster.hosts[2].run(&for_each("ephpm_kv_set($key, 'pen', 600);"));
+    cluster.hosts[..2].iter().for_each(|host| host.signal(libc::SIGCONT));
+    cluster.wait_ready();
+    cluster.wait_delivered();
+    assert_eq!(cluster.hosts[0].run(&read), "pen".repeat(SESSIONS));
+    cluster.quit();
+}

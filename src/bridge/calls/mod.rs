@@ -14,6 +14,7 @@ pub(super) mod parallel;
 pub(super) mod rules;
 pub(super) mod session;
 mod session_pair;
+mod session_reads;
 pub(super) mod session_user;
 pub(super) mod several;
 pub(super) mod sleep;

@@ -29,7 +29,7 @@ use kv_store::segment::table::NodeState;
 use kv_store::store::{Counted, Op, Outcome, Ttl, Value, WriteRole, counter_value};
 
 use super::held_locks::Reads;
-use super::{held_locks, thread_stats};
+use super::{held_locks, session_reads, thread_stats};
 use crate::bridge::host::{Host, SegmentAccess};
 use crate::bridge::transport::channel::NodeQueue;
 
@@ -125,8 +125,17 @@ impl Host {
             return Err(Refusal::ValueTooLarge);
         }
         let inline = |role| access.store.set_as(kind, key, value, ttl_ms, role).map(|()| Outcome::Done(true));
-        let op = || Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over: None };
-        access.write(key, OpKind::Set, inline, op)?.into_bool().map(drop)
+        let op = |over| Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over };
+        // The owner refuses this if the session has had more writes since. But the last set wins.
+        if key.is_session()
+            && let Some(read) = session_reads::take(key)
+            && access.store.held(key)?.is_none()
+            && self.apply(key, &op(Some(read)))?
+        {
+            session_reads::note(key, Some(access.store.version_after(Some(read))));
+            return Ok(());
+        }
+        access.write(key, OpKind::Set, inline, || op(None))?.into_bool().map(drop)
     }
 
     /// Sets the value unless the key is there; whether it did. Without an owner: [`Refusal::NoOwner`], nothing changed.
@@ -221,6 +230,9 @@ impl Host {
             return Ok(found);
         }
         let reply = access.ask(key, Op::Get { bytes: true });
+        if key.is_session() && !access.segment.table().copies_all() {
+            session_reads::note(key, reply.state.as_ref().map(|state| state.incarnation));
+        }
         match reply.state {
             Some(State { body: Body::Bytes(bytes), .. }) => Ok(whole(Value::Bytes(bytes[..].into()))),
             Some(state) => Ok(counter_value(&state).and_then(|value| whole(Value::Int(value)))),
