@@ -228,7 +228,8 @@ impl Replicator {
             for copy in copies {
                 repaired += u64::from(self.repair_copy(&copy, origin));
                 let term = self.peers.table().term(copy.key.slot());
-                let more = self.store.outranks(&copy, term).or_else(|| self.store.beyond(&copy, origin));
+                let before = unknown.remove(&copy.key);
+                let more = self.store.outranks(&copy, term, before).or_else(|| self.store.beyond(&copy, origin));
                 match more {
                     Some(state) if state.is_placeholder() => {
                         self.store.drop_copy(copy.key.as_key());
@@ -237,7 +238,6 @@ impl Replicator {
                     Some(state) => offers.push(KeyState { key: copy.key.clone(), state }),
                     None => {}
                 }
-                unknown.remove(&copy.key);
             }
             cursor = next;
         }
@@ -245,7 +245,7 @@ impl Replicator {
             // The slot may have moved meanwhile, even to this host. Then the pages say nothing about its keys.
             let is_judged =
                 self.peers.owner_of(key.slot()).as_deref() == Some(owner) && !self.store.is_pending(key.as_key());
-            let is_unchanged = |state: &State| is_judged && state.write_id() == before;
+            let is_unchanged = |state: &State| is_judged && !state.is_tombstone() && state.write_id() == before;
             let Some(state) = self.store.state(key.as_key()).ok().flatten().filter(is_unchanged) else { continue };
             if state.is_placeholder() || state.term == self.peers.table().term(key.slot()) {
                 repaired += u64::from(self.store.drop_copy(key.as_key()));
@@ -271,7 +271,7 @@ impl Replicator {
         self.store.apply_copy(copy, true) == Applied::Stored && (contradicted || !fresh)
     }
 
-    /// The live keys in `slots`, each with its write. It leaves out the pending ones, which hinted handoff delivers.
+    /// The keys in `slots`, each with its write or delete. It leaves out the pending ones, which hinted handoff delivers.
     /// Errors: Busy, Damaged.
     async fn copies_in(&self, slots: &SlotSet) -> Result<BTreeMap<KeyBuf, WriteId>, Refusal> {
         let mut writes = BTreeMap::new();
@@ -280,7 +280,7 @@ impl Replicator {
             let copies;
             (copies, cursor) =
                 self.store.scan_up_to(from, BATCH_BYTES_MAX, &|key| slots.contains(key.slot()).then_some(0))?;
-            let counts = |copy: &KeyState| !copy.state.is_tombstone() && !self.store.is_pending(copy.key.as_key());
+            let counts = |copy: &KeyState| !self.store.is_pending(copy.key.as_key());
             writes.extend(copies.into_iter().filter(counts).map(|copy| (copy.key, copy.state.write_id())));
             tokio::task::yield_now().await;
         }

@@ -226,26 +226,26 @@ fn a_share_that_its_owner_has_dropped_comes_back_from_a_copy() {
 
 #[test]
 fn a_tombstone_that_comes_after_what_the_owner_has_is_told() {
-    let ((gone, hand), (owner, _), (copy, copy_hand)) = (host(), host(), host());
+    let ((gone, hand), (owner, _), (copy, _)) = (host(), host(), host());
     let shown =
         |store: &Store| KeyState { key: KeyBuf::new(key(b"k")), state: store.state(key(b"k")).unwrap().unwrap() };
     gone.set(key(b"k"), b"10", None, OWNER).unwrap();
     send(&gone, &owner, b"k");
     send(&gone, &copy, b"k");
-    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(2)), None);
+    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(2), None), None);
     hand.fetch_add(1, Ordering::Relaxed);
     gone.del(key(b"k"), OWNER).unwrap();
     send(&gone, &copy, b"k");
-    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(1)), None, "the owner has told that itself");
-    copy_hand.fetch_add(2 * kv_store::store::DOUBT_MS, Ordering::Relaxed);
-    assert!(copy.outranks(&shown(&owner), Term::with_count(1)).is_some(), "the owner has lost its delete");
-    let state = copy.outranks(&shown(&owner), Term::with_count(2)).expect("the delete");
+    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(1), None), None, "the owner has told that itself");
+    let before = Some(shown(&copy).state.write_id());
+    assert!(copy.outranks(&shown(&owner), Term::with_count(1), before).is_some(), "the owner has lost its delete");
+    let state = copy.outranks(&shown(&owner), Term::with_count(2), None).expect("the delete");
     owner.apply_copy(&KeyState { key: KeyBuf::new(key(b"k")), state }, false);
-    assert_eq!((value(&owner, b"k"), copy.outranks(&shown(&owner), Term::with_count(2))), (None, None));
+    assert_eq!((value(&owner, b"k"), copy.outranks(&shown(&owner), Term::with_count(2), None)), (None, None));
     // What is this host's own finds its way by itself.
     send(&gone, &owner, b"k");
     copy.set(key(b"k"), b"1", None, WriteRole::Degraded).unwrap();
-    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(2)), None);
+    assert_eq!(copy.outranks(&shown(&owner), Term::with_count(2), None), None);
 }
 
 #[test]

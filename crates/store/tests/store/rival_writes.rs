@@ -522,5 +522,6 @@ fn a_replica_offers_its_tombstone_to_an_owner_that_has_replayed_an_older_write()
     replica.set(KEY, b"later", None, OWNER).unwrap();
     replica.del(KEY, OWNER).unwrap();
     assert!(matches!(owner.replay(&whole(&writer, KEY), TERM), Replayed::Applied(_)));
-    assert_eq!(replica.outranks(&whole(&owner, KEY), TERM), Some(whole(&replica, KEY).state));
+    let tombstone = whole(&replica, KEY).state;
+    assert_eq!(replica.outranks(&whole(&owner, KEY), TERM, Some(tombstone.write_id())), Some(tombstone));
 }

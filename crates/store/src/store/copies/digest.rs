@@ -13,10 +13,10 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::survey::Reached;
 use crate::error::Refusal;
-use crate::record::{Body, Key, KeyState, Share, State, Term};
+use crate::record::{Body, Key, KeyState, Share, State, Term, WriteId};
+use crate::store::Store;
 use crate::store::memory::item::{Form, Item};
 use crate::store::memory::room::Room;
-use crate::store::{DOUBT_MS, Store};
 
 /// About so many entries does one step hash. That is fewer than for a survey, because digests are made
 /// all the time, and calls wait for each step.
@@ -83,12 +83,11 @@ impl Store {
     /// The local state of a key, if an earlier owner wrote it and it comes after `copy`, the state of the owner of
     /// `term`. A local state of `term` itself does not count: the owner wrote it after it sent `copy`.
     ///
-    /// But a tombstone does, unless the owner may have deleted `copy` just now. The owner may have kept none for an expiry,
-    /// and have replayed an older write.
-    pub fn outranks(&self, copy: &KeyState, term: Term) -> Option<State> {
+    /// But a tombstone does if this host had it `before` it asked. The owner may have kept none for an expiry, and have
+    /// replayed an older write.
+    pub fn outranks(&self, copy: &KeyState, term: Term, before: Option<WriteId>) -> Option<State> {
         let mine = self.state(copy.key.as_key()).ok()??;
-        let may_follow_copy = mine.incarnation == copy.state.incarnation && self.changed_within(&mine, DOUBT_MS);
-        let is_lost_end = mine.term == term && mine.is_tombstone() && !may_follow_copy;
+        let is_lost_end = mine.term == term && mine.is_tombstone() && before == Some(mine.write_id());
         let is_news = (mine.term < term || is_lost_end) && mine.comes_after(&copy.state);
         (is_news && !self.is_pending(copy.key.as_key())).then_some(mine)
     }
