@@ -41,6 +41,7 @@ impl LockedKey<'_, '_> {
             now_ms,
             stamp_for: &|wanted| *stamp.get_or_init(|| self.stamp_for(wanted, local)),
             first_opening: self.inner.first_opening(),
+            absence: self.inner.absence(),
             sender_owns,
             is_isolated: self.segment.table().is_isolated(),
             is_owed_to_drain: received.ttl_ms == Some(0) && self.inner.is_covered(self.key),

@@ -134,6 +134,7 @@ impl Host {
             now_ms: NOW_MS,
             stamp_for: &|wanted| *stamp.get_or_init(|| if is_free(wanted) { wanted } else { at(100) }),
             first_opening: Stamp::NONE,
+            absence: Absence::default(),
             sender_owns,
             is_isolated: false,
             is_owed_to_drain: false,

@@ -29,6 +29,7 @@ pub(super) struct Facts<'k> {
     pub stamp_for: &'k dyn Fn(Stamp) -> Stamp,
     /// No new share has an earlier round.
     pub first_opening: Stamp,
+    pub absence: Absence,
     pub sender_owns: bool,
     pub is_isolated: bool,
     /// The received state has expired in transit, and a drain covers the key.
@@ -302,7 +303,7 @@ impl Facts<'_> {
                 // The delete has not seen this incarnation. The owner takes it with a reading from after the delete.
                 let now = self.new_stamp();
                 // This host may become the owner, and must then end the copies that have missed the delete.
-                kept.shares.join_ends(&Absence::default().end_markers(&item, local.incarnation, now));
+                kept.shares.join_ends(&self.absence.end_markers(&item, local.incarnation, now));
                 let is_named = is_lasting(key.is_limit(), local.ttl_ms(now_ms));
                 kept.shares.open(
                     local.incarnation,
