@@ -605,7 +605,7 @@ pub enum Response {
         released: Vec<SlotRange>,
         /// Members that own some of the remaining slots and are alive in the receiver's view.
         owners: Vec<String>,
-        /// The receiver has dropped its copies of a slot that has had no owner since. Not in protocol 3.
+        /// The receiver has dropped its copies of a slot that has had no sure owner since. Not in protocol 3.
         has_dropped: bool,
     },
     /// To Survey.

@@ -119,8 +119,7 @@ impl Ownership {
         self.peers.change_owner(&verdict.news, Transition::Learn(index, term));
         self.peers.lease().hidden.outrank(&slots.minus(&verdict.accepted), index);
         if !provisional {
-            self.peers.lease().hidden.settle(&verdict.accepted);
-            self.state.lock().dropped.remove(&verdict.accepted);
+            self.note_sure_owner(&verdict.accepted);
         }
         if !verdict.news.is_subset(&before.of(Owner::Member(index))) {
             self.store.annex().allowances.grants[usize::from(index)].clear();

@@ -100,6 +100,7 @@ impl Ownership {
         }
         while let Some((node_id, reply)) = asked.next().await {
             let Some((member, synced_to)) = awaited.remove(&node_id) else { continue };
+            self.state.lock().holders.note_reply(&node_id, &reply);
             claim.add(member, synced_to, reply);
             // Released slots have no owner meanwhile, and a host that is gone may be switched off.
             if awaited.values().all(|(member, _)| member.phase == Phase::Gone) && slots.is_subset(&claim.released) {
@@ -121,7 +122,7 @@ impl Ownership {
         }
         self.peers.change_owner(slots, Transition::Take(index, term));
         if tenure == Tenure::Sure {
-            self.peers.lease().hidden.settle(slots);
+            self.note_sure_owner(slots);
         }
         self.replicator.publish_witness();
         tracing::info!(slots = slots.len(), term = term.count(), "took ownership of slots");

@@ -120,8 +120,11 @@ impl Ownership {
 
     fn set_tenure(&self, slots: &SlotSet, tenure: Tenure) {
         slots.iter().for_each(|slot| self.store.annex().provisional.set(slot, tenure == Tenure::Provisional));
-        if tenure == Tenure::Sure {
-            self.state.lock().dropped.remove(slots);
-        }
+    }
+
+    /// `slots` have an owner that is not provisional. It has looked for the earlier owners and their writes.
+    fn note_sure_owner(&self, slots: &SlotSet) {
+        self.peers.lease().hidden.settle(slots);
+        self.state.lock().holders.dropped.remove(slots);
     }
 }

@@ -22,7 +22,7 @@ impl Ownership {
     pub async fn hand_over(self: Arc<Self>, peer: Peer, ranges: Vec<SlotRange>, synced_to: u64) -> Response {
         let view = self.peers.view();
         let can_read_drop = view.member(&peer.node_id).is_some_and(|it| Standing::is_in(it.info.protocol));
-        let has_dropped = |slots: &SlotSet| can_read_drop && slots.overlaps(&self.state.lock().dropped);
+        let has_dropped = |slots: &SlotSet| can_read_drop && slots.overlaps(&self.state.lock().holders.dropped);
         if ranges.is_empty() {
             let is_member = |node_id: &String| view.member(node_id).is_none_or(|member| !member.info.client);
             let holders = self.peers.lease().possible_holders(&view, self.peers.since_boot_ms());

@@ -68,13 +68,13 @@ impl Ownership {
         }
         let mut confirmed = true;
         while let Some((node_id, reply)) = asked.next().await {
+            self.state.lock().holders.note_reply(&node_id, &reply);
             match reply {
                 Ok(Response::Announced { contested }) => {
                     confirmed &= contested.is_empty();
                     self.contest(&SlotSet::of(&contested));
                 }
-                Ok(Response::Claimed { owners, has_dropped, .. }) => {
-                    self.state.lock().holders.have_dropped.extend(has_dropped.then_some(node_id));
+                Ok(Response::Claimed { owners, .. }) => {
                     confirmed &= owners.iter().all(|node_id| view.has(node_id));
                 }
                 _ => confirmed = false,
@@ -100,7 +100,7 @@ impl Ownership {
             self.set_tenure(&slots, Tenure::Sure);
             let is_own = |owner, known| self.peers.table().is_self(owner) && known == term;
             let owned = slots.and(&self.peers.owners().slots(is_own));
-            self.peers.lease().hidden.settle(&owned);
+            self.note_sure_owner(&owned);
             others.iter().for_each(|node_id| self.announce(node_id, &owned, term));
             self.adopt_keys(&slots, term, Tenure::Sure).await;
             self.fetch_missing_values();

@@ -17,9 +17,9 @@ impl Ownership {
         &self.store.annex().unwitnessed
     }
 
-    /// This host is dropping its copies after an absence. It is no witness of a slot until that has an owner again.
+    /// This host is dropping its copies after an absence. It is no witness of a slot until that has a sure owner again.
     pub fn note_drop(&self) {
-        self.state.lock().dropped = SlotSet::all();
+        self.state.lock().holders.dropped = SlotSet::all();
     }
 
     /// This node is about to answer for `slots` with the copies of the `heard` members. Flags the slots that may lack a

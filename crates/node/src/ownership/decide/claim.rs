@@ -37,8 +37,6 @@ pub struct Claim {
     pub released: SlotSet,
     /// The nodes that have agreed. They own none of the slots now.
     pub agreed: Vec<String>,
-    /// The members that have dropped their copies of a slot. This node may be one.
-    have_dropped: Vec<String>,
     /// A member has refused.
     is_refused: bool,
     /// The other owners that the replies name.
@@ -62,8 +60,7 @@ impl Claim {
                 self.agreed.extend((self.is_contested || term != Term::NONE).then_some(node_id));
             }
             _ if member.info.client => {}
-            Ok(Response::Claimed { released, owners, has_dropped, .. }) => {
-                self.have_dropped.extend(has_dropped.then(|| node_id.clone()));
+            Ok(Response::Claimed { released, owners, .. }) => {
                 self.others.extend(owners);
                 if synced_to.is_some() {
                     self.released.add(&SlotSet::of(&released));
@@ -120,7 +117,6 @@ impl State {
         let is_contested = !self.contested.is_empty();
         Claim {
             asks_clients: is_contested || slots.overlaps(&before.slots(|_, term| term == Term::NONE)),
-            have_dropped: slots.overlaps(&self.dropped).then(|| view.me().info.node_id.clone()).into_iter().collect(),
             view,
             before,
             is_contested,
@@ -138,7 +134,6 @@ impl State {
     /// no member keeps any. A silent member blocks them for [`SILENCE_TIMEOUT`]. After that it blocks only its own slots
     /// and the contested ones, because the table does not name their second owner.
     pub fn granted(&mut self, facts: &Facts<'_>, claim: &Claim) -> SlotSet {
-        self.holders.have_dropped.extend(claim.have_dropped.iter().cloned());
         let silent: Vec<&String> = claim.silent.iter().chain(&claim.unsynced).collect();
         let has_quorum = facts.view.has_quorum_with(|node_id| claim.has_agreed(node_id));
         let timeout = if !has_quorum && facts.holds_lease { LATE_QUORUM_TIMEOUT } else { SILENCE_TIMEOUT };

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kv_net::cluster::{Departure, Phase, View, Voter, Voters};
+use kv_net::wire::message::Response;
+use kv_store::error::CallResult;
 use kv_store::zone::Zone;
 use tokio::time::Instant;
 
@@ -28,8 +30,10 @@ pub struct Holders {
     /// The voter sets that have ended before this node had the copies of their quorum.
     former_sets: Vec<Voters>,
     left: BTreeMap<Voter, Departure>,
+    /// The slots whose copies this host has dropped, and that have had no sure owner since.
+    pub dropped: SlotSet,
     /// The members that have dropped their copies of a claimed slot, and with them the writes that they had confirmed.
-    pub have_dropped: BTreeSet<String>,
+    have_dropped: BTreeSet<String>,
 }
 
 /// A member that keeps no keys any more.
@@ -81,6 +85,13 @@ impl Holders {
         }
     }
 
+    /// Notes what the `reply` of `node_id` to a claim says of its copies.
+    pub fn note_reply(&mut self, node_id: &str, reply: &CallResult<Response>) {
+        if let Ok(Response::Claimed { has_dropped: true, .. }) = reply {
+            self.have_dropped.insert(node_id.to_owned());
+        }
+    }
+
     /// Call it when this node has finished its takeovers.
     pub(super) fn end_takeovers(&mut self) {
         self.former_sets.clear();
@@ -106,8 +117,11 @@ impl Holders {
         self.forget_replaced(facts.now);
         let all = self.all();
         let is_here = |voter: &Voter| view.member(&voter.node_id).is_some_and(|it| it.info.voter_id == voter.id);
-        let has_copies = |it: &Voter| is_here(it) && !self.have_dropped.contains(&it.node_id);
-        let is_heard = |it: &Voter| has_copies(it) && (view.is_me(&it.node_id) || heard.contains(&it.node_id));
+        let has_given_copies = |node_id: &String| match view.is_me(node_id) {
+            true => !slots.overlaps(&self.dropped),
+            false => heard.contains(node_id) && !self.have_dropped.contains(node_id),
+        };
+        let is_heard = |it: &Voter| is_here(it) && has_given_copies(&it.node_id);
         let mut unheard: BTreeSet<Voter> = view.voters.all().chain(all.clone()).filter(|it| !is_heard(it)).collect();
         // A leaver passes on the writes of its own slots, but not those that it has witnessed. So it is harmless only
         // while no owner is missing.

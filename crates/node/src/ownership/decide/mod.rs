@@ -42,8 +42,6 @@ pub struct State {
     pub holders: holders::Holders,
     /// The unwitnessed slots of the takeovers that are under way. These can need several attempts.
     pub counted_as_lost: SlotSet,
-    /// The slots whose copies this host has dropped, and that have had no owner since, or only a provisional one.
-    pub dropped: SlotSet,
     /// This member was ejected, and has given up slots whose last changes no other member has acknowledged.
     pub has_abandoned_slots: bool,
     /// The node is shutting down. Slots that it could not hand over stay frozen.

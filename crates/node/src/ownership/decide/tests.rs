@@ -310,3 +310,27 @@ fn a_lost_host_that_was_last_seen_joining_may_have_been_a_replica() {
     assert!(!is_flagged_after("bc"));
     assert!(is_flagged_after("bcd"));
 }
+
+/// The owner `c` is lost. Its one replica was `a` or `b`.
+#[test]
+fn a_member_that_has_dropped_its_copies_is_no_witness() {
+    let is_flagged = |dropped_here: &str, has_dropped: bool| {
+        let mut node = Node::settled();
+        let slots = node.intended("c");
+        node.state.holders.dropped = node.intended(dropped_here);
+        node.see("b");
+        let reply = Response::Claimed { term: TERM, released: Vec::new(), owners: Vec::new(), has_dropped };
+        node.state.holders.note_reply("b", &Ok(reply));
+        node.decide(|state, facts| {
+            let scope =
+                Scope::of(facts.view, Rules { replicas: 1, copy_all_max: 2, is_bounded: true, ..Rules::default() });
+            !state
+                .holders
+                .unwitnessed(facts, facts.view, &["b".to_owned()].into(), &[].into(), &scope, &slots)
+                .is_empty()
+        })
+    };
+    assert!(!is_flagged("b", false));
+    assert!(is_flagged("c", false));
+    assert!(is_flagged("b", true));
+}
