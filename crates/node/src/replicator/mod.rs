@@ -157,8 +157,6 @@ struct ReplicatorState {
     wanted: Wanted,
     /// See [`Replicator::want_claimed`].
     claimed: SlotSet,
-    /// `scope` has changed since `claimed` was set.
-    has_scope_changed: bool,
     regained: regained::Regained,
     position: u64,
     /// Position since which the same members keep the bytes of large values.
@@ -263,7 +261,6 @@ impl Replicator {
         if !scope.same_members(&before) {
             inner.replicas_since = inner.position;
             self.peers.table().set_copies_all(scope.copies_all());
-            inner.has_scope_changed = true;
             self.update_wanted(&mut inner);
             self.supply_new_replicas(&before, &scope);
         }
@@ -279,9 +276,7 @@ impl Replicator {
     pub fn want_claimed(self: &Arc<Self>, slots: SlotSet) {
         let mut inner = self.inner.lock();
         inner.claimed = slots;
-        if std::mem::take(&mut inner.has_scope_changed) {
-            self.update_wanted(&mut inner);
-        }
+        self.update_wanted(&mut inner);
     }
 
     fn update_wanted(self: &Arc<Self>, inner: &mut ReplicatorState) {
