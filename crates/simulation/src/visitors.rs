@@ -65,6 +65,8 @@ pub struct Visit {
     pub place: HostIndex,
     pub origin: u64,
     pub at: u64,
+    /// The timeout of its host's calls at that time.
+    pub timeout_ms: u64,
     /// When its session was open, and with what.
     pub opened: Option<(u64, Result<Option<Data>, SessionRefusal>)>,
     /// What it has written, or begun to write.
@@ -146,6 +148,7 @@ impl Visitor {
             place: host.place,
             origin: machine.segment.origin(),
             at: now,
+            timeout_ms: Waits(config, &machine.store).timeout().as_millis() as u64,
             opened: None,
             wrote: None,
             done: None,

@@ -15,8 +15,8 @@ const WAIT_MAX_MS: u64 = 200;
 /// An attempt to connect that began before the heal takes so long.
 const CONNECT_MS: u64 = 1_000;
 
-/// A dead host has left the view of a host that has run for so long. A paused host begins to count when it wakes.
-const DETECTION_MS: u64 = 1_500;
+/// A silent holder keeps its lock for so long, plus two timeouts of the waiter's host (design/sessions.md).
+const SILENCE_MS: u64 = 500;
 
 pub fn check(run: &Run, verdict: &mut Verdict) {
     for visitor in &run.visitors {
@@ -28,11 +28,13 @@ pub fn check(run: &Run, verdict: &mut Verdict) {
 }
 
 fn waits(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
-    let has_holder_died = visitor.visits.iter().any(|it| it.opened.is_some() && it.done.is_none());
-    let unlocked_at = if has_holder_died { run.plan.heal + DETECTION_MS } else { 0 };
+    let holders = visitor.visits.iter().filter(|it| it.opened.is_some() && it.done.is_none());
+    let died_at = holders.map(|holder| holder.at).min().unwrap_or(u64::MAX);
+    // The timeout has grown on a host that has just woken from a pause.
+    let unlocked_at = |visit: &Visit| if died_at < visit.at { visit.at + SILENCE_MS + 2 * visit.timeout_ms } else { 0 };
     // A connection that has stood through a cut stays silent until the simulated kernel sends again.
     let connected_at = |visit: &Visit| (visit.at.max(run.plan.heal) + CONNECT_MS).max(run.chronicle.disturbed_at);
-    let reachable_at = |visit: &Visit| connected_at(visit).max(unlocked_at);
+    let reachable_at = |visit: &Visit| connected_at(visit).max(unlocked_at(visit));
     let is_late = |visit: &&Visit| visit.opened.is_some_and(|(at, _)| at > reachable_at(visit) + WAIT_MAX_MS);
     let late = visitor.visits.iter().find(is_late);
     verdict.violations.extend(late.map(|visit| format!("session {}: waited too long: {visit:?}", visitor.id)));
