@@ -156,7 +156,7 @@ impl Router {
     }
 
     /// Whether [`Self::give_up`] has run.
-    fn has_given_up(&self) -> bool {
+    pub fn has_given_up(&self) -> bool {
         self.gave_up.load(Ordering::Relaxed)
     }
 

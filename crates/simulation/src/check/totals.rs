@@ -123,11 +123,11 @@ fn may_be_dropped(run: &Run, record: &Record) -> bool {
     })
 }
 
-/// Whether a paused thread held the key's shard on the caller's host until this end, so that its node had to keep the amount.
+/// Whether a paused thread held the key's shard on the caller's host until its node gave up, so that the node still had the amount.
 fn was_blocked(run: &Run, record: &Record, end: &End) -> bool {
     let mut pauses =
         run.chronicle.pauses.iter().filter(|it| it.origin == record.origin && it.keys.contains(&record.key));
-    record.at <= end.at && pauses.any(|it| it.from <= record.done && end.at.saturating_sub(LAG_MS) <= it.until)
+    record.at <= end.at && pauses.any(|it| it.from <= record.done && end.gave_up_at.saturating_sub(LAG_MS) <= it.until)
 }
 
 /// The nodes report all that the counters lack, and no more than they may have given up.

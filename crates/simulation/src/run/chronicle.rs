@@ -47,6 +47,8 @@ pub struct End {
     pub place: HostIndex,
     pub origin: u64,
     pub at: u64,
+    /// When it gave up its open calls. A leave can go on for seconds after that.
+    pub gave_up_at: u64,
     /// It has left while nothing was wrong and another member stayed. That excuses nothing.
     pub is_orderly: bool,
 }
@@ -95,6 +97,8 @@ pub struct Chronicle {
     pub flags: Flags,
     /// When a host was last paused, or the network last held something back.
     pub disturbed_at: u64,
+    /// By place: when the node that is still leaving has given up its calls.
+    gave_up_at: BTreeMap<HostIndex, u64>,
     settled_at: Vec<u64>,
     unsettled_at: u64,
     stretch: Stretch,
@@ -131,6 +135,11 @@ impl Run {
     pub(super) fn keep_chronicle(&mut self) {
         self.note_votes();
         self.note_stop();
+        for host in
+            self.hosts.iter().filter(|host| host.process.as_ref().is_some_and(|it| it.node.router.has_given_up()))
+        {
+            self.chronicle.gave_up_at.entry(host.place).or_insert(self.now);
+        }
         self.chronicle.flags.follow(&self.hosts, self.now);
         if !self.now.is_multiple_of(LOOK_MS) {
             return;
@@ -248,7 +257,8 @@ impl Run {
         let has_successor =
             staying.map(|(.., it)| it.started_at()).min().is_some_and(|at| at + KNOWN_AFTER_MS <= self.now);
         let is_orderly = has_successor && !self.chronicle.stretch.is_disturbed;
-        self.chronicle.ends.push(End { place, origin: self.origin(place), at: self.now, is_orderly });
+        let gave_up_at = self.chronicle.gave_up_at.remove(&place).unwrap_or(self.now);
+        self.chronicle.ends.push(End { place, origin: self.origin(place), at: self.now, gave_up_at, is_orderly });
         if !is_orderly {
             self.note_disturbance();
         }
