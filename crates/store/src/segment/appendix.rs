@@ -9,6 +9,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use super::hits::Hits;
 use super::published::Bytes;
 use super::running::Running;
+use super::stamps::Jump;
 use super::words::load_all;
 
 /// Its bytes in the mapping.
@@ -44,6 +45,7 @@ pub struct Appendix {
     pub clock_offsets: ClockOffsets,
     /// The failed calls of the secondary, where sessions are kept in two stores.
     pub secondary_failures: AtomicU64,
+    pub(super) jump: Jump,
 }
 
 /// The samples of the metric, as its text has them. Those that do not fit are left out.

@@ -3,7 +3,7 @@
 //! It runs with the monotonic clock, and jumps forward to any later stamp that it sees. So all hosts of a cluster have one
 //! time. A wall clock only gives the first reading of a host that has met no other.
 
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicU32, AtomicU64};
 
 use super::Segment;
@@ -20,6 +20,9 @@ const STAMP_MAX: u64 = 1 << 62;
 /// The clock runs on from so many milliseconds before a received stamp. That is more than a tick of the coarse clock, or
 /// two hosts would push each other ahead at every tick.
 const BEHIND_MS: u64 = 12;
+
+/// A step of more milliseconds is a *jump*.
+const JUMP_MS: u64 = 1_000;
 
 /// A snapshot's age takes the time past the wall clock by at most this. A correction of that clock overstates the age.
 const ADVANCE_MAX_MS: u64 = 600_000;
@@ -44,6 +47,15 @@ pub struct StampClock {
     timeline: AtomicU32,
     /// An [`AgeSource`].
     age_source: AtomicU32,
+}
+
+/// The last jump of the clock.
+#[repr(C)]
+pub struct Jump {
+    /// [`StampClock::offset`] before it.
+    offset: AtomicU64,
+    /// In monotonic milliseconds.
+    at_ms: AtomicU64,
 }
 
 /// The time up to which a host's TTLs have run.
@@ -93,6 +105,13 @@ impl Segment {
     pub fn time(&self, clock: &Clock) -> Stamp {
         let guess = || read(&self.annex().stamps.guess, clock).unwrap_or_else(|| wall_time(clock));
         self.running_time(clock).unwrap_or_else(guess).max(self.last_stamp())
+    }
+
+    /// The time of `ago_ms` ago. It is too late by any jump since, except for the last one.
+    pub(crate) fn time_ago(&self, ago_ms: u64, clock: &Clock) -> Stamp {
+        let jump = &self.appendix().jump;
+        let has_jumped = clock.now_ms() < jump.at_ms.load(Acquire) + ago_ms;
+        read(&jump.offset, clock).filter(|_| has_jumped).unwrap_or_else(|| self.time(clock)).minus_ms(ago_ms)
     }
 
     /// Lets the time go on from a snapshot's stamp by its age. A wall clock that is wrong by a fixed amount then does no harm.
@@ -189,7 +208,12 @@ impl Segment {
         }
         self.header().hlc.fetch_max(stamp.to_bits(), AcqRel);
         if self.running_time(clock).is_some_and(|now| stamp.ms_since(now) > BEHIND_MS) {
-            self.annex().stamps.offset.fetch_max(offset_of(stamp.wall_ms() - BEHIND_MS, clock), Relaxed);
+            let offset = offset_of(stamp.wall_ms() - BEHIND_MS, clock);
+            let before = self.annex().stamps.offset.fetch_max(offset, Relaxed);
+            if offset > before + JUMP_MS {
+                self.appendix().jump.offset.fetch_max(before, Relaxed);
+                self.appendix().jump.at_ms.store(clock.now_ms(), Release);
+            }
         }
     }
 
@@ -228,6 +252,17 @@ mod tests {
         fn stamp(&self) -> Stamp {
             self.segment.hlc(&self.clock)
         }
+    }
+
+    #[test]
+    fn a_jump_does_not_move_the_time_before_it() {
+        let host = Host::at(YEAR_MS);
+        let start = host.stamp();
+        host.hand.fetch_add(5_000, Relaxed);
+        host.segment.hlc_observe(start.plus_ms(600_000), &host.clock);
+        host.hand.fetch_add(1_000, Relaxed);
+        let ago = |ms| host.segment.time_ago(ms, &host.clock).ms_since(start);
+        assert_eq!([6_000, 1_001, 1_000, 0].map(ago), [0, 4_999, 600_000 - BEHIND_MS, 601_000 - BEHIND_MS]);
     }
 
     #[test]

@@ -497,3 +497,17 @@ fn a_new_expiry_after_a_gap_does_not_add_a_deleted_total_to_the_next_counter() {
     send(&next, &away, b"hits");
     assert_eq!(value(&away, b"hits"), Some(1));
 }
+
+/// A host that has followed the cluster up to the jump has seen this delete, and need not drop its copies.
+#[test]
+fn a_jump_of_the_stamps_does_not_make_a_freed_tombstone_look_new() {
+    let (store, hand) = host();
+    store.set(key(b"k"), b"red", None, OWNER).unwrap();
+    store.del(key(b"k"), OWNER).unwrap();
+    let deleted_at = store.state(key(b"k")).unwrap().unwrap().stamp;
+    hand.fetch_add(60_000, Ordering::Relaxed);
+    store.segment().hlc_observe(deleted_at.plus_ms(3_600_000), store.clock());
+    hand.fetch_add(600_000, Ordering::Relaxed);
+    store.sweep(usize::MAX);
+    assert_eq!(store.segment().annex().swept_delete.get(), deleted_at);
+}

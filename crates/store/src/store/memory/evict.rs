@@ -264,9 +264,7 @@ impl Locked<'_> {
             Kind::Limit => global.limit_evicted_ms.store(now_ms, Relaxed),
             Kind::Marker => self.area.annex().tallies.marker_flood_ms.store(now_ms, Relaxed),
             // A replayed delete has the stamp of its call, but other hosts can have missed it until its replay.
-            Kind::Tombstone => {
-                global.forgotten_delete.raise(entry.stamp().max(self.inner.stored_at(entry.shape().expires_at())))
-            }
+            Kind::Tombstone => global.forgotten_delete.raise(self.inner.stored_at(entry)),
             Kind::Evicted if meta.has(Meta::DIRTY) => global.unsent_eviction_ms.store(now_ms, Relaxed),
             _ => {}
         }

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::buckets::{Buckets, Found, GROUP, Stuck};
 use super::item::{Content, Item};
-use super::layout::{Meta, Shape};
+use super::layout::{EntryRef, Meta, Shape};
 use super::shard::Locked;
 use crate::error::Refusal;
 use crate::kind::Kind;
@@ -41,7 +41,7 @@ impl Locked<'_> {
             };
             if is_over {
                 if !meta.is_live() {
-                    self.area.annex().swept_delete.raise(self.inner.stored_at(shape.expires_at()));
+                    self.area.annex().swept_delete.raise(self.inner.stored_at(entry));
                 }
                 self.expire_entry(reference);
                 swept.freed += 1;
@@ -173,9 +173,10 @@ impl StoreCore {
         if is_writing { u64::MAX } else { annex.position.frozen_until_ms.load(Ordering::Relaxed) }
     }
 
-    /// When this host has stored the tombstone with this expiry.
-    pub(super) fn stored_at(&self, expires_at: u64) -> Stamp {
-        self.time().minus_ms((self.clock.now_ms() + TOMBSTONE_GRACE_MS).saturating_sub(expires_at))
+    /// When this host has stored the `tombstone`.
+    pub(super) fn stored_at(&self, tombstone: EntryRef<'_>) -> Stamp {
+        let ago_ms = (self.clock.now_ms() + TOMBSTONE_GRACE_MS).saturating_sub(tombstone.shape().expires_at());
+        self.area.segment().time_ago(ago_ms, &self.clock).max(tombstone.stamp())
     }
 }
 
