@@ -269,10 +269,11 @@ impl State {
         }
     }
 
-    /// Whether this has bytes that an owner wrote. A diverged state has such bytes after an undo or a new expiry; its
-    /// incarnation is then no newer than its base.
-    pub fn has_owners_bytes(&self) -> bool {
-        matches!(self.body, Body::Bytes(_)) && (self.diverged.is_none() || self.incarnation.stamp <= self.stamp)
+    /// Whether an owner may fall back to this when a later value is lost: it is a value with its bytes, or a delete.
+    /// A diverged write stands for its base, whose only bytes it may have replaced.
+    pub fn can_be_fallback(&self) -> bool {
+        matches!(self.body, Body::Bytes(_) | Body::Tombstone(_))
+            && (self.diverged.is_none() || self.stamp != Stamp::NONE)
     }
 
     /// Whether this is a delete.

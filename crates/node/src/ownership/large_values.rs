@@ -35,8 +35,8 @@ struct Lacking {
 
 impl Lacking {
     fn offer(&mut self, copy: KeyState) {
-        let is_fallback = copy.state.has_owners_bytes() || copy.state.is_tombstone() && copy.state.diverged.is_none();
-        if is_fallback && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state)) {
+        if copy.state.can_be_fallback() && self.older.as_ref().is_none_or(|older| copy.state.comes_after(&older.state))
+        {
             self.older = Some(copy);
         }
     }

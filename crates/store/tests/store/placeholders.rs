@@ -215,6 +215,24 @@ fn a_placeholder_in_the_reply_to_a_replay_keeps_the_replaced_value_too() {
     assert_eq!(host.store.replaced(KEY).unwrap().map(|copy| copy.state.body), Some(sent.body));
 }
 
+/// Another host may still have what the base has replaced. An owner must not go back to that.
+#[test]
+fn a_rejected_write_stands_for_the_base_whose_bytes_it_has_replaced() {
+    for deletes in [false, true] {
+        let (owner, host) = (Host::new(), Host::new());
+        owner.store.set(KEY, &long(b'a'), None, OWNER).unwrap();
+        let base = owner.whole();
+        host.take(&base);
+        host.store.set(KEY, &long(b'b'), None, WriteRole::Degraded).unwrap();
+        assert!(!deletes || host.store.del(KEY, WriteRole::Degraded).unwrap());
+        let sent = host.whole().state;
+        owner.store.set(KEY, &long(b'c'), None, OWNER).unwrap();
+        host.store.settle_replay(&owner.placeholder(), sent.diverged.expect("a diverged write"), false);
+        let kept = host.store.replaced(KEY).unwrap().expect("a fallback").state;
+        assert_eq!((kept.body, kept.stamp), (sent.body, base.state.stamp));
+    }
+}
+
 #[test]
 fn an_owner_goes_back_to_what_a_placeholder_has_replaced_and_only_for_that_placeholder() {
     let (a, b) = (Host::new(), Host::new());

@@ -73,13 +73,13 @@ impl LockedKey<'_, '_> {
         Ok(())
     }
 
-    /// The state of `local`, which `placeholder` replaces, if it has bytes that an owner wrote, or is a later delete in a
-    /// lower term. That delete may have freed the only bytes.
+    /// The state of `local`, which `placeholder` replaces, if it has bytes, or is a delete that the placeholder's
+    /// owner has not seen. That delete may have freed the only bytes.
     fn fallback_for(&self, placeholder: &Item, local: &Item) -> Option<State> {
-        let is_later_delete = local.is_tombstone() && local.stamp > placeholder.stamp;
-        let is_fallback = is_later_delete || matches!(local.form, Form::Bytes(_));
-        let state = is_fallback.then(|| self.state_of(local, self.now_ms(), u32::MAX))??;
-        (is_later_delete || state.has_owners_bytes()).then_some(State { diverged: None, ..state })
+        let is_unseen_delete = local.is_tombstone() && (local.stamp > placeholder.stamp || local.diverged.is_some());
+        let is_wanted = is_unseen_delete || matches!(local.form, Form::Bytes(_));
+        let state = is_wanted.then(|| self.state_of(local, self.now_ms(), u32::MAX))??;
+        state.can_be_fallback().then_some(State { diverged: None, ..state })
     }
 }
 
