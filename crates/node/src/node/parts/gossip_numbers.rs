@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, View, Vote};
+use kv_net::cluster::{BOUNDS_COPIES, GossipHandle, GossipPeer, GossipState, Member, NodeInfo, Phase, View, Vote};
 use kv_store::config::COPY_ALL_AUTO;
 use kv_store::record::{Stamp, Term};
 use kv_store::segment::annex::AbsenceWords;
@@ -23,7 +23,7 @@ pub const PROMISED_AT: &str = "promised.at";
 /// Gossip key: 1 while a ready member has no quorum. A joining node that sees only such members waits.
 pub const MINORITY: &str = "minority";
 
-/// Gossip key: meanwhile, its [`kv_store::segment::annex::Annex::heard_at`].
+/// Gossip key: the [`kv_store::segment::annex::Annex::heard_at`] of a ready or leaving node that hears no quorum.
 const HEARD_AT: &str = "heard";
 
 /// Gossip key: 1 while the node misses a member. A new host has no other way to learn that one is away.
@@ -122,7 +122,6 @@ impl<'a> PublishedNumbers<'a> {
     /// Publishes the changed numbers, the position at most once a second. `minority`: this member has no quorum.
     pub async fn publish(&mut self, view: &View, minority: bool) {
         let node = self.node;
-        self.set(HEARD_AT, if minority { node.annex().heard_at.get().to_bits() } else { 0 }).await;
         self.set(MINORITY, minority.into()).await;
         self.set(MISSES, view.misses_anyone().into()).await;
         self.set(BOUNDS_COPIES, (node.config.copy_all_max != COPY_ALL_AUTO).into()).await;
@@ -136,9 +135,13 @@ impl<'a> PublishedNumbers<'a> {
         }
     }
 
-    /// Publishes the absent hosts. Call it before [`Self::publish_vote`], which may announce a failover.
+    /// Publishes the absent hosts, and since when they may lack this host's writes. Call it before
+    /// [`Self::publish_vote`], which may announce a failover.
     pub async fn publish_absences(&mut self) {
-        for (name, word) in ABSENT.into_iter().flatten().zip(self.node.annex().absent.get().into_iter().flatten()) {
+        let node = self.node;
+        let is_unheard = node.state().phase() != Phase::Joining && !node.hears_quorum();
+        self.set(HEARD_AT, if is_unheard { node.annex().heard_at.get().to_bits() } else { 0 }).await;
+        for (name, word) in ABSENT.into_iter().flatten().zip(node.annex().absent.get().into_iter().flatten()) {
             self.set(name, word).await;
         }
     }

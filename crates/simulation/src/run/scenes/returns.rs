@@ -67,6 +67,22 @@ fn a_host_that_starts_behind_the_cut_delivers_the_last_second_of_its_source() {
     stage.until_all_have("11");
 }
 
+#[test]
+fn a_host_that_starts_behind_the_cut_delivers_the_last_second_of_a_source_that_is_leaving() {
+    let mut stage = cluster(3);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[0, 3], &[1, 2], Traffic::All);
+    stage.count(0, 10);
+    stage.play(Fault::Start, &[3]);
+    stage.until("n3 has a copy", |it| it.has(3, b"11"));
+    assert!(stage.has_lease(0));
+    stage.play(Fault::Leave, &[0]);
+    stay_apart(&mut stage);
+    stage.heal();
+    stage.until_all_have("11");
+}
+
 /// After the first two restarts, neither host is a voter.
 #[test]
 fn two_hosts_behind_the_cut_pass_their_counts_on_through_any_number_of_restarts() {
