@@ -358,7 +358,8 @@ impl Run {
 
     /// Whether one fault has kept the writes of `owner` from `replica`, from the first time to the second.
     fn were_apart(&self, [owner, replica]: [&String; 2], from: u64, until: u64) -> bool {
-        let is_named = |place: HostIndex, node_id: &String| self.hosts[place].node_id == *node_id;
+        let is_named =
+            |place, node_id: &String| self.hosts.iter().any(|it| it.place == place && it.node_id == *node_id);
         let lasting = self.plan.troubles.iter().filter(|it| it.from <= from + LAG_MS && until <= it.until);
         lasting.filter(|it| is_named(it.place, replica)).any(|it| it.with.is_none_or(|with| is_named(with, owner)))
     }
