@@ -54,7 +54,9 @@ fn sequence(run: &Run, visitor: &Visitor, verdict: &mut Verdict) {
             Ok(None) if has_copy(run, visitor, visit) => None,
             _ if is_apart => Some(Exception::SessionApart),
             Ok(Some(read)) if read.writes >= wrote.writes || has_two_lives(visitor) => {
-                had_trouble().then_some(Exception::SessionApart)
+                // A snapshot can bring back a version that the last request could not read, because its keepers had died.
+                let author = visitor.visits.iter().find(|it| it.wrote == Some(read) && has_any_ended(run, it, before));
+                had_trouble().then_some(Exception::SessionApart).or(author.and_then(|it| is_lost(run, visitor, it)))
             }
             Ok(None) if wrote.writes == 1 && visitor.visits[0].done.is_none() => Some(Exception::FirstRequestDied),
             Err(refusal) if refusal == Refusal::Busy.into() && is_thread_paused(run, visit) => {
