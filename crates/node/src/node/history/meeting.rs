@@ -98,7 +98,7 @@ pub fn answer(node: &Node, peer: &Peer, theirs: &Standing) -> Response {
     let had_gap = gap_of(node, &peer.node_id).is_some();
     meet(node, &peer.node_id, peer.generation, peer.origin, &own, theirs, Asker::Peer);
     if had_gap && !node.peers.is_stale(&peer.node_id) {
-        node.inbound.lock().outdate(|stream, node_id| stream != peer.stream && node_id == Some(&peer.node_id));
+        node.inbound.lock().outdate_older(peer);
         // Only an answer lets this node note the peer's clock.
         node.meetings().asked_ms.remove(&peer.node_id);
     }
@@ -234,7 +234,7 @@ fn isolate(node: &Node) {
 /// On the old connections this node's own requests would look late for seconds.
 fn replace_connections(node: &Node) {
     node.peers.redial();
-    node.inbound.lock().outdate(|_, _| true);
+    node.inbound.lock().outdate_all();
 }
 
 /// Returns whether this segment of the other side is new to the merge.

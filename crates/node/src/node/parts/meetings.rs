@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_net::dataplane::Peer;
 use kv_store::record::Stamp;
 
 use super::ages::Opinions;
@@ -54,17 +55,22 @@ pub struct Meetings {
 /// The connections that this node serves, by their streams.
 #[derive(Default)]
 pub struct Inbound {
-    /// Each with the id of the node that has dialled it. `None`: a PHP process has.
-    pub current: BTreeMap<u64, Option<String>>,
+    /// Their streams, oldest first. Each has the id of the node that has dialled it. `None`: a PHP process has.
+    pub current: Vec<(u64, Option<String>)>,
     /// Their requests may be from before a pause of this host, or from before the peer has dropped its copies.
     pub outdated: BTreeSet<u64>,
 }
 
 impl Inbound {
-    /// These connections are closed at their next request.
-    pub fn outdate(&mut self, is_old: impl Fn(u64, Option<&str>) -> bool) {
-        let old = self.current.iter().filter(|(stream, node_id)| is_old(**stream, node_id.as_deref()));
-        self.outdated.extend(old.map(|(stream, _)| *stream));
+    /// All connections are closed at their next request.
+    pub fn outdate_all(&mut self) {
+        self.outdated.extend(self.current.iter().map(|(stream, _)| stream));
+    }
+
+    /// The same for the connections that the node of `peer` has dialled before this one.
+    pub fn outdate_older(&mut self, peer: &Peer) {
+        let of_peer = self.current.iter().filter(|(_, node_id)| node_id.as_ref() == Some(&peer.node_id));
+        self.outdated.extend(of_peer.map(|(stream, _)| *stream).take_while(|stream| *stream != peer.stream));
     }
 }
 

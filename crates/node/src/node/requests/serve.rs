@@ -35,7 +35,7 @@ impl Handler for PeerHandler {
     }
 
     fn connected(&self, peer: &Peer) -> Result<(), String> {
-        self.0.inbound.lock().current.insert(peer.stream, (!peer.is_process()).then(|| peer.node_id.clone()));
+        self.0.inbound.lock().current.push((peer.stream, (!peer.is_process()).then(|| peer.node_id.clone())));
         if !peer.is_process() {
             self.0.replicator.connected(&peer.node_id);
         }
@@ -45,7 +45,7 @@ impl Handler for PeerHandler {
     fn disconnected(&self, peer: &Peer) {
         self.0.handoff.forget_stream(peer.stream);
         let mut inbound = self.0.inbound.lock();
-        inbound.current.remove(&peer.stream);
+        inbound.current.retain(|(stream, _)| *stream != peer.stream);
         inbound.outdated.remove(&peer.stream);
     }
 
@@ -67,10 +67,15 @@ impl PeerHandler {
         let node = &self.0;
         let Node { router, replicator, ownership, peers, .. } = &**node;
         let request_id = RequestId { stream: peer.stream, id };
-        let is_of_other_generation =
-            || node.view().generation_of(&peer.node_id).is_some_and(|it| it != peer.generation);
         // This host may have missed deletes that the peer has seen, and cannot have found out.
         let is_unjudged = || !Standing::is_in(peer.protocol) && !peers.is_member(peer) && !node.holds_lease();
+        if matches!(request, Request::Sync { wants: Some(_), .. } | Request::Compare(_)) {
+            // The late pull of a node or a connection that has ended must not replace what the next one has asked for.
+            if node.view().generation_of(&peer.node_id).is_some_and(|it| it != peer.generation) {
+                return Answer::Now(Response::not_in_view());
+            }
+            node.inbound.lock().outdate_older(peer);
+        }
         Answer::Now(match request {
             Request::Ping => Response::Pong { vouches: peers.vouches_for(peer) },
             Request::Meet(theirs) => meeting::answer(node, peer, &theirs),
@@ -122,10 +127,6 @@ impl PeerHandler {
             Request::CatchUp => return to_the_end(send_changes(node.clone(), peer.node_id.clone())),
             Request::Behind => replicator.note_behind(peer),
             Request::Replicate(batch) => replicator.take_batch(peer, batch),
-            // The late pull of a node that has ended must not replace the slots that its successor has asked for.
-            Request::Sync { wants: Some(_), .. } | Request::Compare(_) if is_of_other_generation() => {
-                Response::not_in_view()
-            }
             // A host of protocol 3 brings no standing. This one judges its copies when that host comes into the view.
             Request::Sync { .. } | Request::Differences(_) if is_unjudged() => Response::not_in_view(),
             Request::Sync { cursor, slots, owned, wants } => {
