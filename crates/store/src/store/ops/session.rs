@@ -136,7 +136,11 @@ impl LockedKey<'_, '_> {
             Some(item) if item.form == Form::Bytes(value.len() as u32) && self.bytes_of(item) == value => {
                 item.incarnation
             }
-            other => self.inner.version_after(other.map(|item| item.incarnation), loaded.item.as_ref()),
+            other => {
+                // No stored version has a count of 0. That tells a session that was read from one that is being created.
+                let over = other.map_or_else(|| self.inner.version_after(None, None), |item| item.incarnation);
+                self.inner.version_after(Some(over), loaded.item.as_ref())
+            }
         })
     }
 }
@@ -279,7 +283,7 @@ mod tests {
     #[test]
     fn a_write_without_a_copy_does_not_pass_for_a_login_after_a_gap() {
         let owner = host();
-        write(&owner, OLD, &["login", "book"]);
+        write(&owner, OLD, &["login"]);
         let read = copy(&owner).state.incarnation;
         let set = |over| Op::Set { value: "pen".into(), ttl_ms: None, kind: None, over: Some(over) };
         let stays = |write: &dyn Fn(&Store)| {
