@@ -107,11 +107,11 @@ impl Segment {
         self.running_time(clock).unwrap_or_else(guess).max(self.last_stamp())
     }
 
-    /// The time of `ago_ms` ago. It is too late by any jump since, except for the last one.
+    /// The time of `ago_ms` ago. Only the last jump is taken out, so an earlier one can make the result too late.
     pub(crate) fn time_ago(&self, ago_ms: u64, clock: &Clock) -> Stamp {
-        let jump = &self.appendix().jump;
-        let has_jumped = clock.now_ms() < jump.at_ms.load(Acquire) + ago_ms;
-        read(&jump.offset, clock).filter(|_| has_jumped).unwrap_or_else(|| self.time(clock)).minus_ms(ago_ms)
+        let jump = (!self.predates_layout_9()).then(|| &self.appendix().jump);
+        let since = jump.filter(|jump| clock.now_ms() < jump.at_ms.load(Acquire) + ago_ms);
+        since.and_then(|jump| read(&jump.offset, clock)).unwrap_or_else(|| self.time(clock)).minus_ms(ago_ms)
     }
 
     /// Lets the time go on from a snapshot's stamp by its age. A wall clock that is wrong by a fixed amount then does no harm.
