@@ -270,7 +270,7 @@ impl State {
     }
 
     /// Whether an owner may fall back to this when a later value is lost: it is a value with its bytes, or a delete.
-    /// A diverged write stands for its base, whose only bytes it may have replaced.
+    /// A diverged write needs a base. It stands for that base, whose only bytes it may have replaced.
     pub fn can_be_fallback(&self) -> bool {
         matches!(self.body, Body::Bytes(_) | Body::Tombstone(_))
             && (self.diverged.is_none() || self.stamp != Stamp::NONE)

@@ -126,7 +126,7 @@ impl Host {
         }
         let inline = |role| access.store.set_as(kind, key, value, ttl_ms, role).map(|()| Outcome::Done(true));
         let op = |over| Op::Set { value: Bytes::copy_from_slice(value), ttl_ms, kind, over };
-        // The owner refuses this if the session has had more writes since. But the last set wins.
+        // Without a copy, a session goes on from the version that was read. If the owner has a later one, a plain set follows.
         if key.is_session()
             && let Some(read) = session_reads::take(key)
             && access.store.held(key)?.is_none()

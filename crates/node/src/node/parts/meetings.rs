@@ -52,10 +52,10 @@ pub struct Meetings {
     pub clocks: BTreeMap<u64, (u64, u64)>,
 }
 
-/// The connections that this node serves, by their streams.
+/// The connections that this node serves.
 #[derive(Default)]
 pub struct Inbound {
-    /// Their streams, oldest first. Each has the id of the node that has dialled it. `None`: a PHP process has.
+    /// Their streams, in the order of their hellos. Each has the id of the node that has dialled it. `None`: a PHP process has.
     pub current: Vec<(u64, Option<String>)>,
     /// Their requests may be from before a pause of this host, or from before the peer has dropped its copies.
     pub outdated: BTreeSet<u64>,
@@ -67,7 +67,7 @@ impl Inbound {
         self.outdated.extend(self.current.iter().map(|(stream, _)| stream));
     }
 
-    /// The same for the connections that the node of `peer` has dialled before this one.
+    /// The connections that the node of `peer` has dialled before this one are closed at their next request.
     pub fn outdate_older(&mut self, peer: &Peer) {
         let of_peer = self.current.iter().filter(|(_, node_id)| node_id.as_ref() == Some(&peer.node_id));
         self.outdated.extend(of_peer.map(|(stream, _)| *stream).take_while(|stream| *stream != peer.stream));
