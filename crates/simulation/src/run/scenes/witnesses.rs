@@ -5,7 +5,7 @@ use kv_node::caller::may_have_been_lost;
 use kv_store::kind::Kind;
 use kv_store::segment::unwitnessed::REMEMBERED_MS;
 
-use super::stage::{SPREAD_MS, Stage, Traffic};
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 use crate::history::Ret;
 
@@ -268,6 +268,21 @@ fn a_slot_is_flagged_after_its_keepers_have_dropped_their_copies() {
     assert!(!others.iter().any(|place| stage.holds(*place)));
     stage.until("all hosts serve", Stage::all_serve);
     stage.assert_second_winner_is_flagged_among(&hosts);
+}
+
+/// The keepers offer their copies when they return.
+#[test]
+fn a_delete_in_an_unwitnessed_slot_ends_a_key_that_the_owner_lacks() {
+    let (mut stage, hosts) = Stage::of_seven(|run| run.world.config.copy_all_max = 4);
+    let keepers = stage.keepers();
+    let others = all_but(&keepers);
+    assert!(stage.locks_within(&keepers));
+    stage.cut(&keepers, &others, Traffic::All);
+    let owner = stage.until_owned_among(&others);
+    assert_eq!(stage.call(owner, Op::Del), Ret::Done(false));
+    stage.heal();
+    stage.run.pass(GOES_ON_MS);
+    assert_eq!(hosts.map(|place| stage.has(place, b"first")), [false; HOSTS]);
 }
 
 /// The call still waits for its second replica when that leaves the owner's view.

@@ -275,10 +275,12 @@ impl LockedKey<'_, '_> {
         Ok(())
     }
 
-    /// [`Self::remove`] for a script's delete. While the sides of a failover merge, the caller may have a key that its owner
-    /// has yet to pull.
+    /// [`Self::remove`] for a script's delete. The owner may have yet to get the key: from the other side of a failover,
+    /// or from the hosts that its takeover has not heard.
     pub fn delete(&mut self) -> Result<bool, Fail> {
-        if self.at.is_none() && self.segment.annex().is_merging_sides() {
+        let annex = self.segment.annex();
+        let is_unwitnessed = || annex.unwitnessed.may_lack(self.key.slot(), None, self.now_ms());
+        if self.at.is_none() && (annex.is_merging_sides() || is_unwitnessed()) {
             self.end_missing()?;
             return Ok(false);
         }
