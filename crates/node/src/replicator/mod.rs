@@ -153,6 +153,8 @@ pub struct Replicator {
 struct ReplicatorState {
     /// Which host keeps which copies, in the current view.
     scope: Arc<Scope>,
+    /// Whether that view has a quorum.
+    has_quorum: bool,
     /// The copies that this host wants: those of `scope`, and those of `claimed`.
     wanted: Wanted,
     /// See [`Replicator::want_claimed`].
@@ -263,6 +265,10 @@ impl Replicator {
             self.peers.table().set_copies_all(scope.copies_all());
             self.update_wanted(&mut inner);
             self.supply_new_replicas(&before, &scope);
+        }
+        // Without a quorum no owner has sent digests.
+        if !std::mem::replace(&mut inner.has_quorum, view.quorum) && view.quorum {
+            self.anti_entropy.hurry();
         }
         inner.forget_departed_receivers(&view);
         inner.senders.retain(|node_id, _| view.has(node_id));

@@ -1,6 +1,8 @@
 //! The machines of a quorum die together, which is an exception to the invariants. These scenes show what still holds.
 
-use super::stage::{GOES_ON_MS, Stage, Traffic};
+use kv_store::record::{KeyBuf, KeyState};
+
+use super::stage::{GOES_ON_MS, SPREAD_MS, Stage, Traffic};
 use super::*;
 
 impl Stage {
@@ -63,4 +65,24 @@ fn an_operator_can_forget_a_dead_voter_whose_host_has_returned_and_left() {
     stage.forget_missing(1);
     stage.heal();
     stage.until_all_have("1");
+}
+
+/// A takeover need not ask a client. Only a comparison then finds the count, and that needs an owner with the lease.
+#[test]
+fn the_survivor_soon_gets_a_count_that_only_a_client_has() {
+    let mut stage = Stage::empty(4);
+    stage.run.hosts[3].client = true;
+    stage.bring_up(&[0, 1, 2, 3]);
+    stage.count(0, 1);
+    stage.until_all_have("1");
+    stage.cut(&[0], &[2, 3], Traffic::Tcp);
+    stage.count(0, 1);
+    let count = KeyState { key: KeyBuf::new(stage.key()), state: stage.state(0).expect("the counter") };
+    stage.play(Fault::KillHost, &[0, 1]);
+    stage.run.pass(3 * GOES_ON_MS);
+    stage.forget_missing(2);
+    stage.until("n2 serves", |it| it.is_authority(2) && it.has_lease(3));
+    stage.run.pass(SPREAD_MS);
+    stage.store(3).apply_copy(&count, true);
+    stage.within(GOES_ON_MS, "n2 has the count", |it| it.has(2, b"2"));
 }
