@@ -161,13 +161,16 @@ impl Router {
                     continue;
                 };
                 match outcome.into_int() {
-                    Err(Refusal::Busy) if turn.is_none() => {
+                    Err(Refusal::Busy) => {
+                        // The next in the queue may need another shard.
+                        if let Some(_turn) = turn.take() {
+                            tokio::time::sleep(RETRY_EVERY).await;
+                        }
                         turn = self.busy_queue.await_turn().await;
                         if turn.is_none() {
                             return lose_rest();
                         }
                     }
-                    Err(Refusal::Busy) => tokio::time::sleep(RETRY_EVERY).await,
                     result => break result.err().map(Lost::from),
                 }
             };

@@ -125,9 +125,13 @@ fn may_be_dropped(run: &Run, record: &Record) -> bool {
 
 /// Whether a paused thread held the key's shard on the caller's host until its node gave up, so that the node still had the amount.
 fn was_blocked(run: &Run, record: &Record, end: &End) -> bool {
-    let mut pauses =
-        run.chronicle.pauses.iter().filter(|it| it.origin == record.origin && it.keys.contains(&record.key));
-    record.at <= end.at && pauses.any(|it| it.from <= record.done && end.gave_up_at.saturating_sub(LAG_MS) <= it.until)
+    let pauses = run.chronicle.pauses.iter().filter(|it| it.origin == record.origin && it.keys.contains(&record.key));
+    // One pause can follow another without a break.
+    let held_until = pauses.fold(None, |until: Option<u64>, it| {
+        let goes_on = it.from <= until.unwrap_or(0).max(record.done);
+        if goes_on { Some(it.until) } else { until }
+    });
+    record.at <= end.at && held_until >= Some(end.gave_up_at.saturating_sub(LAG_MS))
 }
 
 /// The nodes report all that the counters lack, and no more than they may have given up.

@@ -7,7 +7,7 @@ use kv_node::internals::PeerHandler;
 use kv_store::record::{KeyState, RequestId};
 use kv_store::store::Outcome;
 
-use super::stage::{Stage, Traffic};
+use super::stage::{Stage, Traffic, is_placed};
 use super::*;
 use crate::history::Ret;
 use crate::php::unresolved;
@@ -304,4 +304,22 @@ fn one_stall_is_one_timeout_however_many_workers_increment_the_key() {
     stage.run.hosts[1].process.as_mut().expect("a node").inbox.iter_mut().for_each(|call| call.2 = false);
     stage.never_for(200, "the circuit breaker is open", |it| !it.node(1).peers.is_reachable("n0"));
     assert!(stage.run.workload.records.last().expect("a call").degraded, "the stall has caused no timeout");
+}
+
+#[test]
+fn an_increment_does_not_wait_behind_one_whose_shard_stays_busy() {
+    let mut stage = Stage::empty(2);
+    let second = (10_000..).map(|number| key_of(number, Use::Text)).find(|it| is_placed(it.slot, &[0]));
+    let second = second.expect("a key of n0");
+    let name = second.key.clone();
+    stage.run.workload.keys.truncate(1);
+    stage.run.workload.keys.push(second);
+    stage.bring_up(&[0, 1]);
+    (0..2).for_each(|place| stage.run.play(Fault::PauseInShards { place, keys: 0..2 }));
+    for key in 0..2 {
+        stage.run.call(1, key, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None });
+        assert_eq!(stage.result(), Ret::Value(1));
+    }
+    stage.run.play(Fault::PauseInShards { place: 1, keys: 0..1 });
+    stage.within(1_000, "n1 has counted the second key", |it| matches!(it.store(1).state(name.as_key()), Ok(Some(_))));
 }
