@@ -33,9 +33,12 @@ pub(super) struct BusyQueue {
 }
 
 impl BusyQueue {
-    /// `None`: the queue is full.
-    async fn await_turn(&self) -> Option<MutexGuard<'_, ()>> {
-        if Arc::strong_count(&self.place) > WAITING_MAX {
+    /// A call that has `had` its turn goes to the end, because the next may need another shard. `None`: the queue is too
+    /// full for a new call.
+    async fn await_turn(&self, had: Option<MutexGuard<'_, ()>>) -> Option<MutexGuard<'_, ()>> {
+        if let Some(_turn) = had {
+            tokio::time::sleep(RETRY_EVERY).await;
+        } else if Arc::strong_count(&self.place) > WAITING_MAX {
             if self.full_log.lock().due() {
                 tracing::warn!("dropping increments: too many wait for the store (ephpm_kv_lost_total)");
             }
@@ -162,11 +165,7 @@ impl Router {
                 };
                 match outcome.into_int() {
                     Err(Refusal::Busy) => {
-                        // The next in the queue may need another shard.
-                        if let Some(_turn) = turn.take() {
-                            tokio::time::sleep(RETRY_EVERY).await;
-                        }
-                        turn = self.busy_queue.await_turn().await;
+                        turn = self.busy_queue.await_turn(turn).await;
                         if turn.is_none() {
                             return lose_rest();
                         }
