@@ -109,9 +109,12 @@ impl Segment {
 
     /// The time of `ago_ms` ago. Only the last jump is taken out, so an earlier one can make the result too late.
     pub(crate) fn time_ago(&self, ago_ms: u64, clock: &Clock) -> Stamp {
-        let jump = (!self.predates_layout_9()).then(|| &self.appendix().jump);
-        let since = jump.filter(|jump| clock.now_ms() < jump.at_ms.load(Acquire) + ago_ms);
+        let since = self.jump().filter(|jump| clock.now_ms() < jump.at_ms.load(Acquire) + ago_ms);
         since.and_then(|jump| read(&jump.offset, clock)).unwrap_or_else(|| self.time(clock)).minus_ms(ago_ms)
+    }
+
+    fn jump(&self) -> Option<&Jump> {
+        (!self.predates_layout_9()).then(|| &self.appendix().jump)
     }
 
     /// Lets the time go on from a snapshot's stamp by its age. A wall clock that is wrong by a fixed amount then does no harm.
@@ -210,9 +213,9 @@ impl Segment {
         if self.running_time(clock).is_some_and(|now| stamp.ms_since(now) > BEHIND_MS) {
             let offset = offset_of(stamp.wall_ms() - BEHIND_MS, clock);
             let before = self.annex().stamps.offset.fetch_max(offset, Relaxed);
-            if offset > before + JUMP_MS {
-                self.appendix().jump.offset.fetch_max(before, Relaxed);
-                self.appendix().jump.at_ms.store(clock.now_ms(), Release);
+            if let Some(jump) = self.jump().filter(|_| offset > before + JUMP_MS) {
+                jump.offset.fetch_max(before, Relaxed);
+                jump.at_ms.store(clock.now_ms(), Release);
             }
         }
     }
