@@ -383,13 +383,13 @@ impl Peers {
         self.inner.lock().reported = reported;
     }
 
-    /// Whether `node_id` is ejected and has given up its slots.
+    /// Whether `node_id` is ejected or leaves, and has given up its slots by gossip.
     pub fn has_released(&self, node_id: &str) -> bool {
         self.inner.lock().reported.released.contains_key(node_id)
     }
 
-    /// The other members whose answers this node must wait for. An ejected member owns nothing, so it is left out while
-    /// the rest are a quorum.
+    /// The other members whose answers this node must wait for. One that has released its slots is left out while the
+    /// rest are a quorum.
     pub fn consulted<'v>(&self, view: &'v View) -> Vec<&'v Member> {
         let has_quorum = view.voters.is_quorum(|node_id| view.has(node_id) && !self.has_released(node_id));
         view.other_members().filter(|member| !(has_quorum && self.has_released(&member.info.node_id))).collect()

@@ -7,6 +7,8 @@ use kv_store::segment::lineage::Resumption;
 pub enum Action {
     /// Give up the lease and all slots at once, because the copies are in doubt.
     Withdraw,
+    /// Tell the members that this node owns no slot, so that no takeover waits for its copies.
+    Release,
     /// Correct the TTLs of the snapshot if the other hosts give it another age.
     AgreeOnAge,
     /// Record that the cluster resumes from this host's snapshot, among others.

@@ -16,7 +16,9 @@ pub(super) fn step(state: &mut State, round: &Round<'_>) -> Vec<Action> {
         (Verdict::Keep, _) => (Copies::Kept, (!round.has_parted || !round.is_any_ready()).then(|| round.resume())),
         (Verdict::Merge, _) => (Copies::Merging, (before == Copies::Loaded).then_some(Action::Merge)),
         // The end of the leave would cut the drop short.
-        (Verdict::Drop, Copies::Followed | Copies::Isolated) if state.is_leaving() => (Copies::Isolated, None),
+        (Verdict::Drop, Copies::Followed | Copies::Isolated) if state.is_leaving() => {
+            (Copies::Isolated, Some(Action::Release))
+        }
         (Verdict::Drop, _) if round.awaits_comparison(before) => (Copies::Isolated, None),
         (Verdict::Drop, _) => (Copies::Dropped, Some(Action::DropCopies(round.loss(before)))),
     };

@@ -78,7 +78,7 @@ fn a_snapshot_is_merged_into_a_resumed_cluster_only_after_the_meeting() {
 fn an_isolated_host_that_leaves_serves_no_pull() {
     let (leaving, _) = step(&SERVING, Facts::Leave(&Leave::default()));
     let (state, actions) = find_behind(&leaving);
-    assert_eq!(actions, [Action::Withdraw]);
+    assert_eq!(actions, [Action::Withdraw, Action::Release]);
     assert!(state.copies.are_in_doubt());
     assert_eq!(state.phase(), Phase::Leaving);
 }

@@ -39,7 +39,7 @@ pub const KEYS: &str = "keys";
 const SUSPECTS: &str = "health.suspects";
 pub const COMPLAINS_OF: &str = "health.complains";
 
-/// Gossip key: an ejected or ending member has given up all slots whose term is below this number.
+/// Gossip key: an ejected or leaving member has given up all slots whose term is below this number.
 pub const RELEASED: &str = "released";
 
 /// Gossip key: 1 from the moment at which the host stops. The node may be ready for a little longer.

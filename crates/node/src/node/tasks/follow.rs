@@ -227,6 +227,7 @@ impl Follower<'_> {
         let node = self.node;
         match action {
             Action::Withdraw => copies::withdraw(node),
+            Action::Release => self.published.publish_release(Some(node.peers.owners().highest_term())).await,
             Action::AgreeOnAge => age::agree(node).await,
             Action::Resume { adopted, from, is_awaited } => {
                 lineage::resume(node, &round.others, adopted, from, is_awaited);

@@ -511,6 +511,22 @@ fn a_host_that_drops_its_copies_and_then_stops_delivers_its_counts() {
     }
 }
 
+/// It stays until every slot has an owner, and serves no pull.
+#[test]
+fn a_leaving_host_that_is_behind_holds_no_takeover_up() {
+    let (mut stage, others) = (Stage::empty(5), [0, 1, 2, 3]);
+    stage.run.world.config.leave_timeout_ms = 4 * GOES_ON_MS;
+    stage.bring_up(&[0, 1, 2, 3, 4]);
+    stage.cut(&[4], &others, Traffic::All);
+    stage.run.pass(GOES_ON_MS);
+    stage.play(Fault::Leave, &[4]);
+    stage.run.free_a_tombstone();
+    stage.play(Fault::KillHost, &[0]);
+    stage.mend(&[4], &others);
+    stage.until("n4 is behind", |it| it.table(4).is_isolated());
+    stage.within(GOES_ON_MS, "n1 has taken the slot over", |it| it.is_authority(1));
+}
+
 /// The two voters that it hears of have gone on without it.
 #[test]
 fn one_of_three_hosts_does_not_take_itself_for_a_quorum_after_a_pause() {
