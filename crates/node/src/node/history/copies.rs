@@ -132,7 +132,8 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     }
     let latest = heard_at.plus_ms(DOUBT_MS);
     let leased_at = match leased_at {
-        Stamp::NONE => latest,
+        // The lease of a host that was still joining would have ended then.
+        Stamp::NONE => heard_at.plus_ms(LEASE_MS),
         // That lease was one of a failover.
         _ if absences.has_rival() => heard_at,
         // The lease has run on after the pause, over calls that had waited for it.

@@ -1,5 +1,7 @@
 //! A visitor changes its session behind a cut that outlasts the tombstones. The change stays, unless the visitor has logged out.
 
+use kv_node::internals::LEASE_MS;
+use kv_store::record::Stamp;
 use kv_store::segment::position::WakeState;
 use kv_store::store::WriteRole;
 
@@ -63,4 +65,20 @@ fn a_change_in_a_snapshot_yields_only_to_a_logout() {
         stage.run.call(place, 0, Op::Expire { ttl_ms: None });
         assert_ends_as_visitor_wants(&mut stage, logs_out);
     }
+}
+
+/// A quorum has heard the host, but it has never held the lease.
+#[test]
+fn a_login_on_a_host_that_was_cut_off_while_it_joined_stays() {
+    let mut stage = Stage::with_a_visitor();
+    stage.bring_up(&[0, 1]);
+    stage.cut(&[2], &[1], Traffic::Tcp);
+    stage.play(Fault::Start, &[2]);
+    stage.until("n0 has heard n2", |it| it.runs(2) && it.store(2).segment().annex().heard_at.get() != Stamp::NONE);
+    stage.cut(&[2], &[0, 1], Traffic::All);
+    stage.run.pass(3 * LEASE_MS / 2);
+    stage.store(2).set(stage.key(), b"book", None, WriteRole::Degraded).expect("a login");
+    stage.run.pass(GOES_ON_MS);
+    stage.run.free_a_tombstone();
+    assert_ends_as_visitor_wants(&mut stage, false);
 }
