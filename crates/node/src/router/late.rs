@@ -1,6 +1,7 @@
 //! Counts the increments whose callers have only got an estimate. No caller hears a refusal of these, so each is
 //! counted, or reported as lost.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use kv_store::log_throttle::LogThrottle;
 use kv_store::metrics::Lost;
 use kv_store::record::{Key, KeyBuf};
 use kv_store::store::{Expected, Op, Outcome};
-use tokio::sync::{Mutex, MutexGuard};
+use tokio::sync::{Mutex, MutexGuard, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use super::Router;
@@ -23,29 +24,47 @@ use crate::task;
 /// Most calls that wait for their turn at a busy shard. Each has a task.
 const WAITING_MAX: usize = 10_000;
 
-/// An attempt on a busy shard blocks the node's thread, so only one late increment at a time retries.
+/// An attempt on a busy shard blocks the node's thread, so only one late increment at a time retries. Each shard has a
+/// line of calls, and the first calls of all lines take turns.
 #[derive(Default)]
 pub(super) struct BusyQueue {
+    lines: parking_lot::Mutex<BTreeMap<usize, Arc<Mutex<()>>>>,
     turn: Mutex<()>,
-    /// Each waiting call holds a clone.
+    /// Each call that waits in a line holds a clone.
     place: Arc<()>,
     full_log: parking_lot::Mutex<LogThrottle>,
 }
 
+/// The right to retry.
+struct Turn<'a> {
+    first_in_line: OwnedMutexGuard<()>,
+    turn: MutexGuard<'a, ()>,
+}
+
 impl BusyQueue {
-    /// A call that has `had` its turn goes to the end, because the next may need another shard. `None`: the queue is too
-    /// full for a new call.
-    async fn await_turn(&self, had: Option<MutexGuard<'_, ()>>) -> Option<MutexGuard<'_, ()>> {
-        if let Some(_turn) = had {
-            tokio::time::sleep(RETRY_EVERY).await;
-        } else if Arc::strong_count(&self.place) > WAITING_MAX {
+    /// A call that has `had` its turn stays the first in its line. `None`: the queue is too full for a new call.
+    async fn await_turn(&self, shard: usize, had: Option<Turn<'_>>) -> Option<Turn<'_>> {
+        let first_in_line = match had {
+            Some(Turn { first_in_line, turn }) => {
+                tokio::time::sleep(RETRY_EVERY).await;
+                drop(turn);
+                first_in_line
+            }
+            None => self.await_first_place(shard).await?,
+        };
+        Some(Turn { first_in_line, turn: self.turn.lock().await })
+    }
+
+    async fn await_first_place(&self, shard: usize) -> Option<OwnedMutexGuard<()>> {
+        if Arc::strong_count(&self.place) > WAITING_MAX {
             if self.full_log.lock().due() {
                 tracing::warn!("dropping increments: too many wait for the store (ephpm_kv_lost_total)");
             }
             return None;
         }
         let _place = self.place.clone();
-        Some(self.turn.lock().await)
+        let line = self.lines.lock().entry(shard).or_default().clone();
+        Some(line.lock_owned().await)
     }
 }
 
@@ -165,7 +184,7 @@ impl Router {
                 };
                 match outcome.into_int() {
                     Err(Refusal::Busy) => {
-                        turn = self.busy_queue.await_turn(turn).await;
+                        turn = self.busy_queue.await_turn(self.store.shard_of(key), turn).await;
                         if turn.is_none() {
                             return lose_rest();
                         }

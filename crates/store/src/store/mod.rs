@@ -332,19 +332,24 @@ impl Store {
     pub fn holds_lease(&self) -> bool {
         self.table().holds_lease(self.now_ms())
     }
+
+    /// The index of the shard that has `key`. Keys of one shard are busy together.
+    pub fn shard_of(&self, key: Key<'_>) -> usize {
+        memory::layout::shard_of(self.hash(key))
+    }
 }
 
 #[cfg(feature = "testing")]
 impl Store {
     /// Holds the lock of the key's shard, as a paused process may.
     pub fn hold(&self, key: Key<'_>) -> impl Sized {
-        self.inner.lock(memory::layout::shard_of(self.hash(key))).expect("the shard is unlocked")
+        self.inner.lock(self.shard_of(key)).expect("the shard is unlocked")
     }
 
     /// Makes the shards of these keys busy for every handle on this mapping, and frees all others. Unlike
     /// [`Self::hold`], it needs no second thread and takes no time.
     pub fn pause_in<'a>(&self, keys: impl IntoIterator<Item = Key<'a>>) {
-        let shards = keys.into_iter().map(|key| 1 << memory::layout::shard_of(self.hash(key)));
+        let shards = keys.into_iter().map(|key| 1 << self.shard_of(key));
         self.segment().paused_shards.store(shards.fold(0, |all, one| all | one), std::sync::atomic::Ordering::Relaxed);
     }
 

@@ -307,7 +307,7 @@ fn one_stall_is_one_timeout_however_many_workers_increment_the_key() {
 }
 
 #[test]
-fn an_increment_does_not_wait_behind_one_whose_shard_stays_busy() {
+fn an_increment_does_not_wait_behind_those_whose_shard_stays_busy() {
     let mut stage = Stage::empty(2);
     let second = (10_000..).map(|number| key_of(number, Use::Text)).find(|it| is_placed(it.slot, &[0]));
     let second = second.expect("a key of n0");
@@ -316,7 +316,7 @@ fn an_increment_does_not_wait_behind_one_whose_shard_stays_busy() {
     stage.run.workload.keys.push(second);
     stage.bring_up(&[0, 1]);
     (0..2).for_each(|place| stage.run.play(Fault::PauseInShards { place, keys: 0..2 }));
-    for key in 0..2 {
+    for key in [0, 1].into_iter().chain([0; 100]) {
         stage.run.call(1, key, Op::Incr { deltas: vec![1], ttl_ms: None, kind: None });
         assert_eq!(stage.result(), Ret::Value(1));
     }
