@@ -290,6 +290,8 @@ pub struct Leave {
     pub any_stays: bool,
     /// No member runs, and a restarted one waits for this host's next snapshot.
     pub is_awaited: bool,
+    /// A meeting has shown that its copies do not count. It serves no pull.
+    pub is_behind: bool,
     /// Slots are not with their intended owners, or it is resending their keys.
     pub are_slots_moving: bool,
     /// It owns a slot, hands one over or claims one.

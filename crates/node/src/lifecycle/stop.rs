@@ -135,7 +135,9 @@ fn may_stay(stop: Stop, leave: &Leave) -> bool {
 fn is_being_replaced(stop: Stop, leave: &Leave) -> bool {
     // A closed node hands no slot over, and a member that waits with its snapshot lets no takeover finish.
     let blocks_slots = stop.step >= StopStep::Closing && leave.has_slots;
-    if blocks_slots || leave.is_awaited || leave.is_client {
+    // The takeover would need this node's copies for its quorum.
+    let blocks_takeover = leave.is_behind && !leave.quorum_stays;
+    if blocks_slots || blocks_takeover || leave.is_awaited || leave.is_client {
         return false;
     }
     let has_keys_for_joiner = leave.successors.is_any_joining && leave.has_slots;

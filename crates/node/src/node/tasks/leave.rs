@@ -205,6 +205,7 @@ impl Leaver<'_> {
             is_awaited: self.order.has_snapshots
                 && others.iter().any(waits)
                 && !others.iter().any(|other| other.is_running),
+            is_behind: node.table().is_isolated(),
             are_slots_moving: !node.is_leaving() && (!node.ownership.is_settled() || node.ownership.is_resending()),
             has_slots: node.peers.holds_any() || node.ownership.is_claiming(),
             holds_slots: node.peers.holds_any(),

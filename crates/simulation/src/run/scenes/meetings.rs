@@ -511,20 +511,23 @@ fn a_host_that_drops_its_copies_and_then_stops_delivers_its_counts() {
     }
 }
 
-/// It stays until every slot has an owner, and serves no pull.
+/// It waits for an owner of every slot, and serves no pull. Of three hosts, the other two need it for a quorum.
 #[test]
-fn a_leaving_host_that_is_behind_holds_no_takeover_up() {
-    let (mut stage, others) = (Stage::empty(5), [0, 1, 2, 3]);
-    stage.run.world.config.leave_timeout_ms = 4 * GOES_ON_MS;
-    stage.bring_up(&[0, 1, 2, 3, 4]);
-    stage.cut(&[4], &others, Traffic::All);
-    stage.run.pass(GOES_ON_MS);
-    stage.play(Fault::Leave, &[4]);
-    stage.run.free_a_tombstone();
-    stage.play(Fault::KillHost, &[0]);
-    stage.mend(&[4], &others);
-    stage.until("n4 is behind", |it| it.table(4).is_isolated());
-    stage.within(GOES_ON_MS, "n1 has taken the slot over", |it| it.is_authority(1));
+fn a_leaving_host_that_is_behind_holds_a_takeover_up_at_most_until_its_timeout() {
+    for (hosts, waits_ms) in [(5, GOES_ON_MS), (3, 3 * GOES_ON_MS)] {
+        let (mut stage, leaver) = (Stage::empty(hosts), hosts - 1);
+        let others = Vec::from_iter(0..leaver);
+        stage.run.world.config.leave_timeout_ms = 2 * GOES_ON_MS;
+        stage.bring_up(&Vec::from_iter(0..hosts));
+        stage.cut(&[leaver], &others, Traffic::All);
+        stage.run.pass(GOES_ON_MS);
+        stage.play(Fault::Leave, &[leaver]);
+        stage.run.free_a_tombstone();
+        stage.mend(&[leaver], &others);
+        stage.play(Fault::KillHost, &[0]);
+        stage.until("the leaver is behind", |it| it.table(leaver).is_isolated());
+        stage.within(waits_ms, "n1 has taken the slot over", |it| it.holds(1));
+    }
 }
 
 /// The two voters that it hears of have gone on without it.
