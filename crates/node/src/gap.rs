@@ -6,7 +6,11 @@
 //! This module does no I/O and reads no clock.
 
 use kv_store::config::testing_number;
+use kv_store::record::Stamp;
+use kv_store::segment::annex::Annex;
 use kv_store::store::TOMBSTONE_GRACE_SHORT_MS;
+
+use crate::lease::LEASE_MS;
 
 /// Hosts that lose their quorum together lose their leases within so many milliseconds.
 pub const LEASES_APART_MS: u64 = 1_500;
@@ -14,6 +18,14 @@ pub const LEASES_APART_MS: u64 = 1_500;
 /// Half of the shortest time that tombstones are kept. It covers differences between the hosts' clocks and views.
 pub fn grace_margin_ms() -> u64 {
     testing_number("EPHPM_KV_TEST_GRACE_MS").unwrap_or(TOMBSTONE_GRACE_SHORT_MS) / 2
+}
+
+/// When the host last held the lease. If it was still joining: when a lease from its last quorum would have ended.
+pub fn last_lease(annex: &Annex) -> Stamp {
+    match (annex.position.leased_at.get(), annex.heard_at.get()) {
+        (Stamp::NONE, heard_at) if heard_at != Stamp::NONE => heard_at.plus_ms(LEASE_MS),
+        (leased_at, _) => leased_at,
+    }
 }
 
 /// What a host knows about a time in which it did not follow some slots.

@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::busy::until_free;
+use crate::gap::last_lease;
 use crate::peers::{Peers, reply_by};
 use crate::replicator::{take_chunk, weight};
 use crate::slots::SlotSet;
@@ -196,7 +197,7 @@ impl HintedHandoff {
         let count = copies.len();
         let mut outgoing = copies.to_vec();
         if self.peers.table().is_isolated() {
-            let leased_at = self.store.annex().position.leased_at.get();
+            let leased_at = last_lease(self.store.annex());
             for copy in &mut outgoing {
                 note_gap(&mut copy.state, leased_at);
             }

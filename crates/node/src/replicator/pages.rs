@@ -13,6 +13,7 @@ use kv_store::store::note_gap;
 use super::receivers::{Audience, BATCH_BYTES_MAX};
 use super::scope::{Scope, Wanted};
 use super::{DROPPED_RETRY, Replicator, ReplicatorState, weight};
+use crate::gap::last_lease;
 use crate::slots::SlotSet;
 
 /// Longest session that every member keeps, in bytes.
@@ -142,7 +143,7 @@ impl Replicator {
     pub fn to_give(&self, mut copy: KeyState) -> Option<KeyState> {
         if self.is_closed() && copy.key.as_key().is_session() {
             copy.state.awaits_replay().then_some(())?;
-            note_gap(&mut copy.state, self.store.annex().position.leased_at.get());
+            note_gap(&mut copy.state, last_lease(self.store.annex()));
         }
         Some(copy)
     }

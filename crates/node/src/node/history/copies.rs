@@ -13,6 +13,7 @@ use super::meeting;
 use super::separation::Separation;
 use super::tombstones::covered_absence_ms;
 use crate::busy::each_page;
+use crate::gap::last_lease;
 use crate::lease::LEASE_MS;
 use crate::lifecycle::fork::{CLOCKS_APART_MS, TOGETHER_MS, is_far_ahead};
 use crate::lifecycle::{Loss, Report, Round, Successor, resumption_of};
@@ -132,8 +133,7 @@ fn of_isolation(node: &Node, round: &Round<'_>, absence: Absence) -> Inherited {
     }
     let latest = heard_at.plus_ms(DOUBT_MS);
     let leased_at = match leased_at {
-        // The lease of a host that was still joining would have ended then.
-        Stamp::NONE => heard_at.plus_ms(LEASE_MS),
+        Stamp::NONE => last_lease(node.annex()),
         // That lease was one of a failover.
         _ if absences.has_rival() => heard_at,
         // The lease has run on after the pause, over calls that had waited for it.
