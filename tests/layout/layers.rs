@@ -10,7 +10,8 @@ const LAYERS: [(&str, &[&[&str]]); 8] = [
         "crates/node/src",
         &[
             &["slots", "task"],
-            &["gap", "health", "lease", "parting", "turn", "wait"],
+            &["health", "lease", "parting", "turn", "wait"],
+            &["gap"],
             &["absences", "busy", "caller", "inspect", "lifecycle", "peers"],
             &["direct", "drain"],
             &["replicator", "session"],
