@@ -277,8 +277,9 @@ impl Replicator {
         if !scope.copies_all() {
             // No member stands in for a replica without room: it would never ask for the slot.
             let replicas = scope.replicas(slot, &scope.me, &BTreeSet::new());
-            // A view without a quorum has too few replicas. The other side would miss the write, and not know that.
-            return view.quorum && replicas.into_iter().all(has) && (!is_large || same_replicas);
+            // The other side of a cut flags a slot only if it misses an owner and a full number of replicas.
+            let are_enough = replicas.len() >= scope.replicas_max() && view.quorum || view.confirms(slot, has);
+            return are_enough && replicas.into_iter().all(has) && (!is_large || same_replicas);
         }
         // The lock of a session also confirms its data. A direct caller's host has stored that.
         let is_large = is_large || key.is_session_lock() && !scope.has_spare_copies() && witness.is_none();

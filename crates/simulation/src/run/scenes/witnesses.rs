@@ -1,6 +1,7 @@
 //! Three of seven hosts confirm a lock. A takeover finds it on any of them, or flags the slot.
 
 use bytes::Bytes;
+use kv_net::cluster::Phase;
 use kv_node::caller::may_have_been_lost;
 use kv_store::kind::Kind;
 use kv_store::segment::unwitnessed::REMEMBERED_MS;
@@ -283,6 +284,22 @@ fn a_delete_in_an_unwitnessed_slot_ends_a_key_that_the_owner_lacks() {
     stage.heal();
     stage.run.pass(GOES_ON_MS);
     assert_eq!(hosts.map(|place| stage.has(place, b"first")), [false; HOSTS]);
+}
+
+/// The leaver is the quorum, and no replica. Its side would miss fewer hosts than a write should be on, and flag nothing.
+#[test]
+fn above_copy_all_max_too_few_replicas_confirm_no_lock_without_a_quorum() {
+    let mut stage = Stage::empty(2);
+    stage.run.world.config.copy_all_max = 1;
+    stage.run.world.config.replicas = 2;
+    stage.place_key(&[1]);
+    stage.bring_up(&[0, 1]);
+    stage.cut(&[0], &[1, 2], Traffic::Tcp);
+    stage.play(Fault::Leave, &[0]);
+    stage.play(Fault::Start, &[2]);
+    stage.until("n2 is ready", |it| it.sees(1, 2) == Some(Phase::Ready));
+    assert!(stage.is_authority(1));
+    assert!(!stage.lock(1, "first"));
 }
 
 /// The call still waits for its second replica when that leaves the owner's view.
